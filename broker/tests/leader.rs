@@ -49,8 +49,8 @@ const NOW_MS: u64 = 1_000_000;
 /// The number of replies after which the clients of a busy group stop.
 const BUSY_TOLD: usize = 1000;
 
-fn session(node: u64, incarnation: u64) -> SessionId {
-    SessionId { node, incarnation }
+fn session(node: u64, boot: u64) -> SessionId {
+    SessionId { node, boot }
 }
 
 #[derive(Default)]
@@ -820,7 +820,7 @@ fn requests_of_an_ended_process_are_dropped() {
 
 /// The old sequence numbers are forgotten, so an applied batch would count as new.
 #[test]
-fn batches_of_an_earlier_incarnation_are_ignored() {
+fn batches_of_an_earlier_boot_are_ignored() {
     let group = Group::leading(&[1, 2]);
     let (dead, alive) = (session(2, 1), session(1, 1));
     group.claims(alive, 0, Vec::new());
@@ -834,7 +834,7 @@ fn batches_of_an_earlier_incarnation_are_ignored() {
     group.publishes(dead, 1);
     group.commit();
     assert_eq!(group.messages(), 1);
-    // The new incarnation's first batch is a different batch.
+    // The new boot's first batch is a different batch.
     group.claims(session(2, 2), 0, Vec::new());
     group.publishes(session(2, 2), 1);
     group.commit();

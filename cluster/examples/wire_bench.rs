@@ -72,7 +72,7 @@ async fn node(number: u64, handler: Arc<dyn Handler>) -> Result<(Peers, Peer), F
     let me = Me {
         cluster: [1; 16],
         node: number,
-        incarnation: number,
+        disk_id: number,
         boot: number,
         name: name.clone(),
     };
@@ -90,7 +90,7 @@ async fn node(number: u64, handler: Arc<dyn Handler>) -> Result<(Peers, Peer), F
     peers.listen(listener);
     let peer = Peer {
         node: number,
-        incarnation: None,
+        disk_id: None,
         address,
     };
     Ok((peers, peer))

@@ -36,11 +36,11 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Vec<Peer>>> {
     }
     let place = |line: &str| {
         let mut words = line.split(' ');
-        let (node, incarnation) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        let (node, disk_id) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
         let address = NodeAddress::parse(words.next()?, 0).ok()?;
         words.next().is_none().then_some(Peer {
             node,
-            incarnation: Some(incarnation).filter(|i| *i > 0),
+            disk_id: Some(disk_id).filter(|i| *i > 0),
             address,
         })
     };
@@ -55,8 +55,8 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Vec<Peer>>> {
 pub fn write(disk: &dyn Disk, dir: &Path, places: &[Peer]) -> io::Result<()> {
     let mut text = format!("{HEAD}\n");
     for place in places.iter().take(MEMBERS_MAX + 1) {
-        let incarnation = place.incarnation.unwrap_or(0);
-        text.push_str(&format!("{} {incarnation} {}\n", place.node, place.address));
+        let disk_id = place.disk_id.unwrap_or(0);
+        text.push_str(&format!("{} {disk_id} {}\n", place.node, place.address));
     }
     small::replace(disk, &dir.join(FILE), text.as_bytes())
 }
@@ -67,10 +67,10 @@ mod tests {
 
     use super::*;
 
-    fn place(node: u64, incarnation: Option<u64>, address: &str) -> Peer {
+    fn place(node: u64, disk_id: Option<u64>, address: &str) -> Peer {
         Peer {
             node,
-            incarnation,
+            disk_id,
             address: NodeAddress::parse(address, 1).expect("an address"),
         }
     }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  0          8         12      13            14       15     16        32        48     56             64
-//!  | magic    | version | phase | name length | groups | zero | cluster | journal | node | incarnation  | name | CRC-32C of all before
+//!  | magic    | version | phase | name length | groups | zero | cluster | journal | node | disk_id      | name | CRC-32C of all before
 //!  | LEVIDENT | u32     | u8    | u8          | u8     | u8   | uuid    | uuid    | u64  | u64          |      | u32
 //! ```
 //!
@@ -53,7 +53,7 @@ pub struct Identity {
     /// The node id; zero for a candidate.
     pub node: NodeId,
     /// The disk id: random, and new for each empty data directory.
-    pub incarnation: u64,
+    pub disk_id: u64,
     /// The node's name.
     pub name: NodeName,
     /// [`leveret_storage::Journal::uuid`] of its journal.
@@ -102,7 +102,7 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// A candidate with a new incarnation, not written yet.
+    /// A candidate with a new disk id, not written yet.
     ///
     /// # Errors
     /// The system's random source failed.
@@ -112,7 +112,7 @@ impl Identity {
             cluster: [0; 16],
             queue_groups: QUEUE_GROUPS_DEFAULT,
             node: 0,
-            incarnation: random_u64()?,
+            disk_id: random_u64()?,
             name,
             journal,
         })
@@ -186,7 +186,7 @@ impl Identity {
         out.extend_from_slice(&self.cluster);
         out.extend_from_slice(&self.journal);
         out.extend_from_slice(&self.node.to_le_bytes());
-        out.extend_from_slice(&self.incarnation.to_le_bytes());
+        out.extend_from_slice(&self.disk_id.to_le_bytes());
         out.extend_from_slice(name);
         let crc = crc32c::crc32c(&out);
         out.extend_from_slice(&crc.to_le_bytes());
@@ -226,7 +226,7 @@ impl Identity {
             return Err(Malformed(what));
         }
         let (cluster, journal) = (reader.take(what)?, reader.take(what)?);
-        let (node, incarnation) = (reader.u64(what)?, reader.u64(what)?);
+        let (node, disk_id) = (reader.u64(what)?, reader.u64(what)?);
         let name = reader.rest();
         let named = phase == Phase::Candidate;
         if name.len() != length || named != (cluster == [0; 16]) || named != (node == 0) {
@@ -241,7 +241,7 @@ impl Identity {
             cluster,
             queue_groups,
             node,
-            incarnation,
+            disk_id,
             name,
             journal,
         })
@@ -271,14 +271,14 @@ mod tests {
     use super::*;
     use leveret_storage::disk::sim::{Fault, SimDisk};
 
-    fn identity(phase: Phase, incarnation: u64) -> Identity {
+    fn identity(phase: Phase, disk_id: u64) -> Identity {
         let candidate = phase == Phase::Candidate;
         Identity {
             phase,
             cluster: if candidate { [0; 16] } else { [7; 16] },
             queue_groups: 3,
             node: if candidate { 0 } else { 2 },
-            incarnation,
+            disk_id,
             name: NodeName::parse("rabbit@host-2").expect("a name"),
             journal: *b"a journal's uuid",
         }
@@ -388,6 +388,6 @@ mod tests {
         assert!(matches!(wrong, Err(IdentityError::Journal { .. })));
         let empty = SimDisk::new();
         let wiped = Identity::open(&empty, dir, &name, [1; 16]).expect("a new one");
-        assert_ne!(wiped.incarnation, first.incarnation);
+        assert_ne!(wiped.disk_id, first.disk_id);
     }
 }

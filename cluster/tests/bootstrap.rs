@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use leveret_cluster::bootstrap::driver::{Bootstrap, Bootstrapped, Host};
 use leveret_cluster::bootstrap::message::{Joined, Joiner};
-use leveret_cluster::bootstrap::standalone::{Replaced, Standalone, standalone_incarnation, tell};
+use leveret_cluster::bootstrap::standalone::{Replaced, Standalone, standalone_disk_id, tell};
 use leveret_cluster::bootstrap::{
     Answer, InitialMembers, Member, Plan, Step, Waiting, decide, take_plan,
 };
@@ -24,13 +24,13 @@ use crate::nodes::{LONG, address, bind, boot, config, me, name, node, soon, unti
 
 const NODES: usize = 3;
 
-fn candidate(node: usize, incarnation: u64) -> Identity {
+fn candidate(node: usize, disk_id: u64) -> Identity {
     Identity {
         phase: Phase::Candidate,
         cluster: [0; 16],
         queue_groups: 8,
         node: 0,
-        incarnation,
+        disk_id,
         name: name(1 + node as u64),
         journal: [0; 16],
     }
@@ -87,7 +87,7 @@ impl World {
             *cluster == self.disks[node].cluster
                 && members
                     .iter()
-                    .any(|m| m.incarnation == self.disks[node].incarnation)
+                    .any(|m| m.disk_id == self.disks[node].disk_id)
         })
     }
 
@@ -212,7 +212,7 @@ impl World {
             assert_eq!(names, [(1, name(1)), (2, name(2)), (3, name(3))]);
             for (disk, member) in self.disks.iter().zip(members) {
                 // Every voter has persisted the plan, unless its disk was replaced since.
-                let same = disk.incarnation == member.incarnation;
+                let same = disk.disk_id == member.disk_id;
                 assert!(!same || (disk.cluster == *cluster && disk.node == member.node));
                 // A disk that was replaced does not take part under the old number: it has lost the
                 // log.
@@ -296,8 +296,8 @@ fn waits(identity: &Identity, initial_members: &InitialMembers, of: &[(u64, Answ
 #[test]
 fn partitioned_initial_members_do_not_bootstrap() {
     let initial_members = InitialMembers::new((1..=4).map(name));
-    let free = |incarnation| Answer::Candidate {
-        incarnation,
+    let free = |disk_id| Answer::Candidate {
+        disk_id,
         list: initial_members.hash(),
     };
     let why = waits(&candidate(0, 1), &initial_members, &[(2, free(2))]);
@@ -316,8 +316,8 @@ fn partitioned_initial_members_do_not_bootstrap() {
 fn differing_node_lists_do_not_bootstrap() {
     let ours = initial_members();
     let theirs = InitialMembers::new([2, 3, 4].map(name));
-    let free = |list: &InitialMembers, incarnation| Answer::Candidate {
-        incarnation,
+    let free = |list: &InitialMembers, disk_id| Answer::Candidate {
+        disk_id,
         list: list.hash(),
     };
     let why = waits(
@@ -335,7 +335,7 @@ fn differing_node_lists_do_not_bootstrap() {
         members: vec![Member {
             node: 1,
             name: name(2),
-            incarnation: 2,
+            disk_id: 2,
         }],
     };
     assert!(take_plan(&candidate(1, 2), &ours, &name(1), &plan).is_err());
@@ -346,10 +346,10 @@ fn differing_node_lists_do_not_bootstrap() {
 
 #[test]
 fn candidate_joins_existing_cluster_unless_disk_was_replaced() {
-    let member = |node: u64, incarnation| Member {
+    let member = |node: u64, disk_id| Member {
         node,
         name: name(node),
-        incarnation,
+        disk_id,
     };
     let cluster = |members| Answer::Member {
         cluster: [7; 16],
@@ -416,7 +416,7 @@ impl Host for Metadata {
             .iter()
             .find(|member| member.name == joiner.address.name);
         let node = match known {
-            Some(known) if known.incarnation == joiner.incarnation => known.node,
+            Some(known) if known.disk_id == joiner.disk_id => known.node,
             Some(_) => return Box::pin(std::future::ready(Err("it is a member".into()))),
             None => 1 + members.len() as u64,
         };
@@ -424,7 +424,7 @@ impl Host for Metadata {
             members.push(Member {
                 node,
                 name: joiner.address.name,
-                incarnation: joiner.incarnation,
+                disk_id: joiner.disk_id,
             });
         }
         let joined = Joined {
@@ -470,7 +470,7 @@ impl Node {
         let me = Me {
             cluster: identity.cluster,
             node: identity.node,
-            incarnation: identity.incarnation,
+            disk_id: identity.disk_id,
             boot: boot(),
             name: identity.name,
         };
@@ -557,10 +557,7 @@ async fn initial_members_bootstrap_and_others_join() {
         assert_eq!((identity.cluster, identity.node), (cluster, number));
         let on_disk = Identity::read(&nodes[number as usize - 1].disk, Path::new(DIR));
         assert_eq!(on_disk.expect("whole").as_ref(), Some(identity));
-        assert_eq!(
-            (member.node, member.incarnation),
-            (number, identity.incarnation)
-        );
+        assert_eq!((member.node, member.disk_id), (number, identity.disk_id));
     }
     for node in &nodes {
         node.becomes_member(cluster, &members).await;
@@ -693,10 +690,7 @@ async fn crash_at_any_step_bootstraps_same_cluster() {
                     "cut {cut} of {dies}"
                 );
                 let member = &members[identity.node as usize - 1];
-                assert_eq!(
-                    member.incarnation, identity.incarnation,
-                    "cut {cut} of {dies}"
-                );
+                assert_eq!(member.disk_id, identity.disk_id, "cut {cut} of {dies}");
             }
             for node in nodes {
                 node.peers.stop().await;
@@ -726,18 +720,15 @@ async fn standalone_node_learns_that_it_replaces_a_member() {
     let (member, _) = node(config(1), Handlers::default()).await;
     let (stranger, _) = start(3, "another secret", &Arc::new(Standalone::new(1, None))).await;
     let two = address(2, port);
-    let notice = |incarnation, sure| Replaced {
-        incarnation,
+    let notice = |disk_id, sure| Replaced {
+        disk_id,
         sure,
         members: vec![address(1, 5), address(3, 6)],
     };
-    assert_eq!(standalone_incarnation(&member, &two).await, Some(77));
+    assert_eq!(standalone_disk_id(&member, &two).await, Some(77));
     // A wrong name or cookie gets no reply.
-    assert_eq!(
-        standalone_incarnation(&member, &address(4, port)).await,
-        None
-    );
-    assert_eq!(standalone_incarnation(&stranger, &two).await, None);
+    assert_eq!(standalone_disk_id(&member, &address(4, port)).await, None);
+    assert_eq!(standalone_disk_id(&stranger, &two).await, None);
     assert!(tell(&stranger, &two, &notice(77, true)).await.is_err());
     // A notice for an earlier process is rejected.
     assert!(tell(&member, &two, &notice(76, true)).await.is_err());
@@ -750,10 +741,7 @@ async fn standalone_node_learns_that_it_replaces_a_member() {
     // A bootstrapping node is not standalone.
     let (listener, port) = bind().await;
     let bootstrapping = Node::start(5, listener, &[1, 2, 3], SimDisk::new()).await;
-    assert_eq!(
-        standalone_incarnation(&member, &address(5, port)).await,
-        None
-    );
+    assert_eq!(standalone_disk_id(&member, &address(5, port)).await, None);
     assert!(bootstrapping.is_some());
 }
 

@@ -448,7 +448,7 @@ async fn rejoined_node_is_not_linked_under_old_node_id() {
     three.set_peers([peer(1, port)]);
     let earlier = Peer {
         node: 2,
-        incarnation: None,
+        disk_id: None,
         ..peer(3, its_port)
     };
     one.set_peers([earlier, peer(3, its_port)]);

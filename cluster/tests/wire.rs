@@ -21,7 +21,7 @@ fn hello(node: u64, purpose: Purpose) -> Hello {
         purpose,
         cluster: me.cluster,
         node,
-        incarnation: me.incarnation,
+        disk_id: me.disk_id,
         boot: me.boot,
         name: me.name,
         nonce: [9; 32],
@@ -242,7 +242,7 @@ async fn rejected_peer_gets_reason() {
         ),
         (
             Hello {
-                incarnation: 1,
+                disk_id: 1,
                 ..good.clone()
             },
             "forget_cluster_node",
@@ -250,7 +250,7 @@ async fn rejected_peer_gets_reason() {
         (
             Hello {
                 boot: peers.me().boot,
-                incarnation: peers.me().incarnation,
+                disk_id: peers.me().disk_id,
                 ..good.clone()
             },
             "this node itself",

@@ -62,10 +62,7 @@ fn read(c: &mut Criterion) {
 
 /// What a mirrored group proposes: entries of several sessions in one.
 fn batches(c: &mut Criterion) {
-    let session = SessionId {
-        node: 1,
-        incarnation: 1,
-    };
+    let session = SessionId { node: 1, boot: 1 };
     let entry = filled(100).finish(None);
     let written = || {
         let mut batch = BatchBuilder::default();

@@ -81,7 +81,7 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Whether the member with this node id and disk id is known to be permanently removed.
-    fn forgotten(&self, _node: NodeId, _incarnation: u64) -> bool {
+    fn forgotten(&self, _node: NodeId, _disk_id: u64) -> bool {
         false
     }
 }
@@ -90,7 +90,7 @@ pub trait Host: Send + Sync + 'static {
 pub async fn is_forgotten(peers: &Peers, identity: &Identity, addresses: &[NodeAddress]) -> bool {
     let others = addresses.iter().filter(|a| a.name != identity.name);
     let asked = others.map(|address| async move {
-        let body = message::encode_standing(identity.node, identity.incarnation);
+        let body = message::encode_standing(identity.node, identity.disk_id);
         let (_, body) = peers.ask(address, kind::STANDING, body, ASK).await.ok()?;
         Some(body.first() == Some(&1))
     });
@@ -215,14 +215,11 @@ impl Bootstrap {
                 Ok(message::encode_joined(&joined))
             }
             kind::STANDING => {
-                let (node, incarnation) =
-                    message::decode_standing(&frame.body).map_err(malformed)?;
+                let (node, disk_id) = message::decode_standing(&frame.body).map_err(malformed)?;
                 // Node ids are per cluster, and a cluster may have been recovered from one node's
                 // copy of another's metadata.
                 let own = asker.cluster == self.identity().cluster;
-                Ok(vec![u8::from(
-                    own && self.host.forgotten(node, incarnation),
-                )])
+                Ok(vec![u8::from(own && self.host.forgotten(node, disk_id))])
             }
             kind::COMMAND => self.host.command(frame.body.clone()).await,
             kind::FETCH if asker.cluster == self.identity().cluster => {
@@ -357,7 +354,7 @@ impl Bootstrap {
             return Ok(Some("it is not in the list of nodes".into()));
         };
         let joiner = Joiner {
-            incarnation: identity.incarnation,
+            disk_id: identity.disk_id,
             address: me.clone(),
         };
         let asked = peers.ask(address, kind::JOIN, message::encode_join(&joiner), JOIN);

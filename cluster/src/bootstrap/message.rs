@@ -2,16 +2,16 @@
 //!
 //! ```text
 //! name        length u8 | text
-//! members     count u8 | of each: node u64, incarnation u64, name
+//! members     count u8 | of each: node u64, disk_id u64, name
 //! ask         nothing
-//! answer      1 u8 | incarnation u64 | list, 32       a candidate
-//!             2 u8 | incarnation u64 | cluster, 16    it has its place
+//! answer      1 u8 | disk_id u64 | list, 32       a candidate
+//!             2 u8 | disk_id u64 | cluster, 16    it has its place
 //!             3 u8 | cluster, 16 | members            a member
 //! plan        cluster, 16 | groups u8 | list, 32 | members        answered like an ask
-//! join        incarnation u64 | port u16 | name | host, as a name
+//! join        disk_id u64 | port u16 | name | host, as a name
 //! joined      cluster, 16 | groups u8 | node u64 | members | of each: port u16, host as a name
-//! standing    node u64 | incarnation u64               answered with u8: 1 forgotten, 0 not that it is known
-//! replaced    incarnation u64 | sure u8 | count u8 | of each: port u16, name    answered with nothing
+//! standing    node u64 | disk_id u64               answered with u8: 1 forgotten, 0 not that it is known
+//! replaced    disk_id u64 | sure u8 | count u8 | of each: port u16, name    answered with nothing
 //! command     an operator's, of the node's own form, like its answer
 //! admits      nothing                                  answered with nothing, or with why not
 //! convert     nothing                                  answered with u8: 1 agreed, 0 still starting; or with why not
@@ -51,7 +51,7 @@ pub mod kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joiner {
     /// The node's disk id.
-    pub incarnation: u64,
+    pub disk_id: u64,
     /// Its name and where it listens.
     pub address: NodeAddress,
 }
@@ -117,7 +117,7 @@ fn put_members(out: &mut Vec<u8>, members: &[Member]) {
     out.push(members.len() as u8);
     for member in members {
         out.extend_from_slice(&member.node.to_le_bytes());
-        out.extend_from_slice(&member.incarnation.to_le_bytes());
+        out.extend_from_slice(&member.disk_id.to_le_bytes());
         put_text(out, member.name.as_str());
     }
 }
@@ -128,7 +128,7 @@ fn take_members(reader: &mut Reader<'_>) -> Result<Vec<Member>, Malformed> {
     for _ in 0..count {
         members.push(Member {
             node: reader.u64("members")?,
-            incarnation: reader.u64("members")?,
+            disk_id: reader.u64("members")?,
             name: take_name(reader)?,
         });
     }
@@ -139,17 +139,14 @@ fn take_members(reader: &mut Reader<'_>) -> Result<Vec<Member>, Malformed> {
 pub fn encode_answer(answer: &Answer) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     match answer {
-        Answer::Candidate { incarnation, list } => {
+        Answer::Candidate { disk_id, list } => {
             out.push(1);
-            out.extend_from_slice(&incarnation.to_le_bytes());
+            out.extend_from_slice(&disk_id.to_le_bytes());
             out.extend_from_slice(list);
         }
-        Answer::Planned {
-            incarnation,
-            cluster,
-        } => {
+        Answer::Planned { disk_id, cluster } => {
             out.push(2);
-            out.extend_from_slice(&incarnation.to_le_bytes());
+            out.extend_from_slice(&disk_id.to_le_bytes());
             out.extend_from_slice(cluster);
         }
         Answer::Member { cluster, members } => {
@@ -169,11 +166,11 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Answer, Malformed> {
     let mut reader = Reader::new(bytes);
     let answer = match reader.u8("answer")? {
         1 => Answer::Candidate {
-            incarnation: reader.u64("answer")?,
+            disk_id: reader.u64("answer")?,
             list: reader.take("answer")?,
         },
         2 => Answer::Planned {
-            incarnation: reader.u64("answer")?,
+            disk_id: reader.u64("answer")?,
             cluster: reader.take("answer")?,
         },
         3 => Answer::Member {
@@ -213,7 +210,7 @@ pub fn decode_plan(bytes: &[u8]) -> Result<Plan, Malformed> {
 
 /// Encodes a join request.
 pub fn encode_join(joiner: &Joiner) -> Vec<u8> {
-    let mut out = joiner.incarnation.to_le_bytes().to_vec();
+    let mut out = joiner.disk_id.to_le_bytes().to_vec();
     out.extend_from_slice(&joiner.address.port.to_le_bytes());
     put_text(&mut out, joiner.address.name.as_str());
     put_text(&mut out, &joiner.address.host);
@@ -226,7 +223,7 @@ pub fn encode_join(joiner: &Joiner) -> Vec<u8> {
 /// The input is malformed.
 pub fn decode_join(bytes: &[u8]) -> Result<Joiner, Malformed> {
     let mut reader = Reader::new(bytes);
-    let incarnation = reader.u64("join")?;
+    let disk_id = reader.u64("join")?;
     let port = reader.u16("join")?;
     let name = take_name(&mut reader)?;
     let host = take_text(&mut reader)?.to_owned();
@@ -235,10 +232,7 @@ pub fn decode_join(bytes: &[u8]) -> Result<Joiner, Malformed> {
         return Err(Malformed("host"));
     }
     let address = NodeAddress { name, host, port };
-    Ok(Joiner {
-        incarnation,
-        address,
-    })
+    Ok(Joiner { disk_id, address })
 }
 
 /// Encodes a join reply.
@@ -257,9 +251,9 @@ pub fn encode_joined(joined: &Joined) -> Vec<u8> {
 }
 
 /// Encodes a member's query whether it was removed.
-pub fn encode_standing(node: NodeId, incarnation: u64) -> Vec<u8> {
+pub fn encode_standing(node: NodeId, disk_id: u64) -> Vec<u8> {
     let mut out = node.to_le_bytes().to_vec();
-    out.extend_from_slice(&incarnation.to_le_bytes());
+    out.extend_from_slice(&disk_id.to_le_bytes());
     out
 }
 
@@ -277,7 +271,7 @@ pub fn decode_standing(bytes: &[u8]) -> Result<(NodeId, u64), Malformed> {
 /// Encodes a replacement notice.
 pub fn encode_replaced(notice: &Replaced) -> Vec<u8> {
     let members = &notice.members[..notice.members.len().min(MEMBERS_MAX)];
-    let mut out = notice.incarnation.to_le_bytes().to_vec();
+    let mut out = notice.disk_id.to_le_bytes().to_vec();
     out.extend_from_slice(&[u8::from(notice.sure), members.len() as u8]);
     for address in members {
         out.extend_from_slice(&address.port.to_le_bytes());
@@ -292,7 +286,7 @@ pub fn encode_replaced(notice: &Replaced) -> Vec<u8> {
 /// The input is malformed.
 pub fn decode_replaced(bytes: &[u8]) -> Result<Replaced, Malformed> {
     let mut reader = Reader::new(bytes);
-    let incarnation = reader.u64("replaced")?;
+    let disk_id = reader.u64("replaced")?;
     let sure = reader.u8("replaced")? != 0;
     let count = reader.u8("replaced")?;
     if count == 0 {
@@ -307,7 +301,7 @@ pub fn decode_replaced(bytes: &[u8]) -> Result<Replaced, Malformed> {
     }
     reader.end("replaced")?;
     Ok(Replaced {
-        incarnation,
+        disk_id,
         sure,
         members,
     })
@@ -353,22 +347,22 @@ mod tests {
             Member {
                 node: 1,
                 name: name("a@h"),
-                incarnation: 5,
+                disk_id: 5,
             },
             Member {
                 node: 2,
                 name: name(&format!("b@{}", "h".repeat(253))),
-                incarnation: u64::MAX,
+                disk_id: u64::MAX,
             },
         ];
         let cluster = [3; 16];
         let answers = [
             Answer::Candidate {
-                incarnation: 1,
+                disk_id: 1,
                 list: [9; 32],
             },
             Answer::Planned {
-                incarnation: 2,
+                disk_id: 2,
                 cluster,
             },
             Answer::Member {
@@ -392,7 +386,7 @@ mod tests {
         assert_eq!(decode_plan(&encode_plan(&plan)), Ok(plan));
         let address = NodeAddress::parse("c@[::1]:77", 1).expect("an address");
         let joiner = Joiner {
-            incarnation: 8,
+            disk_id: 8,
             address,
         };
         assert_eq!(decode_join(&encode_join(&joiner)), Ok(joiner));
@@ -406,7 +400,7 @@ mod tests {
         let (_, address) = joined.addresses().nth(1).expect("two");
         assert_eq!((address.host.as_str(), address.port), ("::1", 25672));
         let notice = Replaced {
-            incarnation: 9,
+            disk_id: 9,
             sure: true,
             members: vec![
                 NodeAddress::parse("a@[::1]:77", 1).expect("an address"),

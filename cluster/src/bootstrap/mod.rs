@@ -92,7 +92,7 @@ pub struct Member {
     /// Its name.
     pub name: NodeName,
     /// The node's disk id.
-    pub incarnation: u64,
+    pub disk_id: u64,
 }
 
 /// The bootstrap state that a node reports.
@@ -101,14 +101,14 @@ pub enum Answer {
     /// The node belongs to no cluster.
     Candidate {
         /// The node's disk id.
-        incarnation: u64,
+        disk_id: u64,
         /// [`InitialMembers::hash`] of its list.
         list: [u8; 32],
     },
     /// The node has an id in a cluster that is bootstrapping.
     Planned {
         /// The node's disk id.
-        incarnation: u64,
+        disk_id: u64,
         /// The cluster.
         cluster: ClusterId,
     },
@@ -126,11 +126,11 @@ impl Answer {
     pub fn of(identity: &Identity, initial: &InitialMembers, members: &[Member]) -> Answer {
         match identity.phase {
             Phase::Candidate => Answer::Candidate {
-                incarnation: identity.incarnation,
+                disk_id: identity.disk_id,
                 list: initial.hash(),
             },
             Phase::Planned => Answer::Planned {
-                incarnation: identity.incarnation,
+                disk_id: identity.disk_id,
                 cluster: identity.cluster,
             },
             Phase::Member => Answer::Member {
@@ -318,7 +318,7 @@ fn begin(
             return Step::Wait(Waiting::OtherCluster(members));
         }
         let mine = members.iter().find(|member| member.name == identity.name);
-        if mine.is_some_and(|member| member.incarnation != identity.incarnation) {
+        if mine.is_some_and(|member| member.disk_id != identity.disk_id) {
             return Step::Wait(Waiting::Replaced(identity.name.clone()));
         }
         found = Some((via, cluster));
@@ -403,16 +403,14 @@ fn go_on(
     }
     let mut members = Vec::with_capacity(initial.names().len());
     for (at, name) in initial.names().iter().enumerate() {
-        let incarnation = match answers.get(name) {
-            Some(Answer::Candidate { incarnation, .. } | Answer::Planned { incarnation, .. }) => {
-                *incarnation
-            }
-            _ => identity.incarnation,
+        let disk_id = match answers.get(name) {
+            Some(Answer::Candidate { disk_id, .. } | Answer::Planned { disk_id, .. }) => *disk_id,
+            _ => identity.disk_id,
         };
         members.push(Member {
             node: 1 + at as u64,
             name: name.clone(),
-            incarnation,
+            disk_id,
         });
     }
     let to = those(others, answers, |a| {
@@ -448,7 +446,7 @@ pub fn take_plan(
     let Some(own) = own else {
         return Err(format!("{} is not in the plan", identity.name));
     };
-    if own.incarnation != identity.incarnation {
+    if own.disk_id != identity.disk_id {
         return Err(format!("the plan is for another disk of {}", identity.name));
     }
     if initial.first() != Some(from) || plan.list != initial.hash() {

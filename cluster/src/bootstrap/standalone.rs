@@ -52,8 +52,8 @@ pub type Convert = Box<dyn Fn(NodeName) -> BoxFuture<'static, Result<(), String>
 /// Notifies a standalone node that it has a member's name but a different disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replaced {
-    /// The incarnation that the standalone node reported.
-    pub incarnation: u64,
+    /// The disk id that the standalone node reported.
+    pub disk_id: u64,
     /// Whether a majority confirms the membership. False if the sender reaches no majority.
     pub sure: bool,
     /// The other members' addresses.
@@ -65,7 +65,7 @@ pub type Commands = Box<dyn Fn(Bytes) -> BoxFuture<'static, Result<Vec<u8>, Stri
 
 /// A standalone node's handler of [`crate::wire::hello::Purpose::Founding`] connections.
 pub struct Standalone {
-    incarnation: u64,
+    disk_id: u64,
     list: [u8; 32],
     commands: Option<Commands>,
     convert: Option<Convert>,
@@ -75,9 +75,9 @@ pub struct Standalone {
 
 impl Standalone {
     /// Creates the handler for a process. `commands`, if given, executes remote operator commands.
-    pub fn new(incarnation: u64, commands: Option<Commands>) -> Standalone {
+    pub fn new(disk_id: u64, commands: Option<Commands>) -> Standalone {
         Standalone {
-            incarnation,
+            disk_id,
             list: nobody(),
             commands,
             convert: None,
@@ -121,13 +121,13 @@ impl Standalone {
     fn reply(&self, frame: &Frame) -> Result<Vec<u8>, String> {
         match frame.header.kind {
             kind::ASK => Ok(message::encode_answer(&Answer::Candidate {
-                incarnation: self.incarnation,
+                disk_id: self.disk_id,
                 list: self.list,
             })),
             kind::CONVERT => Ok(vec![0]),
             kind::REPLACED => {
                 let notice = message::decode_replaced(&frame.body).map_err(|e| e.to_string())?;
-                if notice.incarnation != self.incarnation {
+                if notice.disk_id != self.disk_id {
                     return Err(
                         "the replacement notice names another incarnation of this node".into(),
                     );
@@ -162,11 +162,11 @@ pub fn nobody() -> [u8; 32] {
     InitialMembers::new([]).hash()
 }
 
-/// The incarnation of the node at `address`, if it is standalone.
-pub async fn standalone_incarnation(peers: &Peers, address: &NodeAddress) -> Option<u64> {
+/// The disk id of the node at `address`, if it is standalone.
+pub async fn standalone_disk_id(peers: &Peers, address: &NodeAddress) -> Option<u64> {
     let asked = peers.ask(address, kind::ASK, Vec::new(), ASK).await;
     match message::decode_answer(&asked.ok()?.1) {
-        Ok(Answer::Candidate { incarnation, list }) if list == nobody() => Some(incarnation),
+        Ok(Answer::Candidate { disk_id, list }) if list == nobody() => Some(disk_id),
         _ => None,
     }
 }

@@ -18,7 +18,7 @@ pub struct Me {
     /// The node id; zero until assigned.
     pub node: NodeId,
     /// The node's disk id.
-    pub incarnation: u64,
+    pub disk_id: u64,
     /// The boot number of this process. On a cluster member it must rise with every start (see
     /// [`crate::boot`]); only [`Me::without_cluster`] draws a random one.
     pub boot: u64,
@@ -35,7 +35,7 @@ impl Me {
         Ok(Me {
             cluster: [0; 16],
             node: 0,
-            incarnation: random_u64()?,
+            disk_id: random_u64()?,
             boot: random_u64()?,
             name,
         })
@@ -46,7 +46,7 @@ impl Me {
             purpose,
             cluster: self.cluster,
             node: self.node,
-            incarnation: self.incarnation,
+            disk_id: self.disk_id,
             boot: self.boot,
             name: self.name.clone(),
             nonce: nonce(versions)?,
@@ -60,7 +60,7 @@ pub struct Peer {
     /// The node id.
     pub node: NodeId,
     /// The disk id that the peer must present. `None` if unknown, which accepts any.
-    pub incarnation: Option<u64>,
+    pub disk_id: Option<u64>,
     /// Its name and where it listens.
     pub address: NodeAddress,
 }

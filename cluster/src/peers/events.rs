@@ -36,7 +36,7 @@ pub enum PeerEvent {
         /// The node id.
         node: NodeId,
         /// The node's disk id.
-        incarnation: u64,
+        disk_id: u64,
         /// The peer's boot number.
         boot: u64,
     },
@@ -45,7 +45,7 @@ pub enum PeerEvent {
         /// The node id.
         node: NodeId,
         /// The node's disk id.
-        incarnation: u64,
+        disk_id: u64,
         /// The peer's boot number.
         boot: u64,
     },
@@ -54,7 +54,7 @@ pub enum PeerEvent {
         /// The node id.
         node: NodeId,
         /// The node's disk id.
-        incarnation: u64,
+        disk_id: u64,
         /// The peer's boot number.
         boot: u64,
     },
@@ -76,22 +76,22 @@ impl PeerEvent {
     }
 
     fn new(state: PeerState, peer: &PeerId) -> Option<PeerEvent> {
-        let (node, incarnation, boot) = (peer.node, peer.incarnation, peer.boot);
+        let (node, disk_id, boot) = (peer.node, peer.disk_id, peer.boot);
         match state {
             PeerState::Unknown => None,
             PeerState::Up => Some(Self::Up {
                 node,
-                incarnation,
+                disk_id,
                 boot,
             }),
             PeerState::Silent => Some(Self::Silent {
                 node,
-                incarnation,
+                disk_id,
                 boot,
             }),
             PeerState::Gone => Some(Self::Gone {
                 node,
-                incarnation,
+                disk_id,
                 boot,
             }),
         }
@@ -260,7 +260,7 @@ mod tests {
         PeerId {
             node: 2,
             name: NodeName::parse("b@h").expect("a name"),
-            incarnation: 7,
+            disk_id: 7,
             boot,
             cluster: [1; 16],
         }

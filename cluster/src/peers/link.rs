@@ -28,7 +28,7 @@ pub struct PeerId {
     /// Its name.
     pub name: NodeName,
     /// The node's disk id.
-    pub incarnation: u64,
+    pub disk_id: u64,
     /// The peer's boot number.
     pub boot: u64,
     /// Its cluster; zero before it has one.
@@ -40,7 +40,7 @@ impl From<&Hello> for PeerId {
         PeerId {
             node: hello.node,
             name: hello.name.clone(),
-            incarnation: hello.incarnation,
+            disk_id: hello.disk_id,
             boot: hello.boot,
             cluster: hello.cluster,
         }

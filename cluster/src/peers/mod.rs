@@ -137,7 +137,7 @@ impl Inner {
     fn judge(&self, hello: &Hello) -> Result<(), String> {
         let me = self.me.read();
         // Boot numbers come from clocks, so two nodes may have the same one.
-        if (hello.boot, hello.incarnation) == (me.boot, me.incarnation) {
+        if (hello.boot, hello.disk_id) == (me.boot, me.disk_id) {
             return Err("the address leads to this node itself".into());
         }
         if hello.name == me.name {
@@ -180,8 +180,8 @@ impl Inner {
                 hello.node, me.name
             ));
         }
-        match entry.peer.incarnation {
-            Some(known) if known != hello.incarnation => Err(format!(
+        match entry.peer.disk_id {
+            Some(known) if known != hello.disk_id => Err(format!(
                 "{} has another disk than the one that {} knows. Run forget_cluster_node for it \
                  on a member first",
                 hello.name, me.name
@@ -277,10 +277,10 @@ impl Peers {
         let mut entries = self.0.entries.write();
         entries.retain(|node, entry| {
             let stays = wanted.get(node).is_some_and(|peer| {
-                let incarnation = entry.peer.incarnation.and(peer.incarnation);
+                let disk_id = entry.peer.disk_id.and(peer.disk_id);
                 let (known, announced) = (&entry.peer.address, &peer.address);
                 (&known.name, &known.host) == (&announced.name, &announced.host)
-                    && entry.peer.incarnation == incarnation
+                    && entry.peer.disk_id == disk_id
             });
             if !stays {
                 entry.end();

@@ -170,7 +170,7 @@ mod tests {
         Me {
             cluster: [1; 16],
             node,
-            incarnation: node,
+            disk_id: node,
             boot: 7,
             name: NodeName::parse(&format!("n{node}@h")).expect("a name"),
         }
@@ -196,7 +196,7 @@ mod tests {
         peers.listen(listener);
         peers.set_peers([Peer {
             node: 2,
-            incarnation: None,
+            disk_id: None,
             address: NodeAddress {
                 name: me(2).name,
                 host: "127.0.0.1".into(),

@@ -282,7 +282,7 @@ impl Salvage {
             marks: Progress::read(
                 &*disk,
                 &config.dir.join("cluster"),
-                DiskId(identity.incarnation),
+                DiskId(identity.disk_id),
             )
             .marks,
             logs: RwLock::new(replay.logs),
@@ -493,7 +493,7 @@ impl Salvage {
         let (disk, logs) = (&*self.disk, self.logs.read());
         let survey = offline::survey_replay(disk, &self.journal_dir(), self.covered)?;
         let cluster_dir = self.config.dir.join("cluster");
-        let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.incarnation));
+        let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.disk_id));
         progress.end_boot(survey.records_end());
         progress.is_recovering |= self.has_unknown_loss || logs.values().any(|log| log.was_cut);
         let unknown = logs.iter().filter(|(_, log)| log.has_unknown_tail);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! hello   length u16 of what follows | magic "LEVN" | version u16 | purpose u8 | zero u8 | cluster, 16 | node u64
-//!         | incarnation u64 | boot u64 | nonce, 32 | name
+//!         | disk_id u64 | boot u64 | nonce, 32 | name
 //! nonce   tag "VERSIONS" | oldest version u16 | newest version u16 | random, 20
 //! proof   HMAC-SHA-256 of (role u8 | length u32, first hello | length u32, second hello) under the cookie
 //! ```
@@ -116,7 +116,7 @@ pub struct Hello {
     /// The node id; zero until assigned.
     pub node: NodeId,
     /// The node's disk id.
-    pub incarnation: u64,
+    pub disk_id: u64,
     /// The boot number of its process. On a cluster member it rises with every start (see
     /// [`crate::boot`]), and peers rely on that order to tell which of two processes has ended. A
     /// process outside a cluster, such as the CLI, sends a random number.
@@ -154,7 +154,7 @@ impl Hello {
         out.extend_from_slice(&[self.purpose as u8, 0]);
         out.extend_from_slice(&self.cluster);
         out.extend_from_slice(&self.node.to_le_bytes());
-        out.extend_from_slice(&self.incarnation.to_le_bytes());
+        out.extend_from_slice(&self.disk_id.to_le_bytes());
         out.extend_from_slice(&self.boot.to_le_bytes());
         out.extend_from_slice(&self.nonce);
         out.extend_from_slice(name);
@@ -180,7 +180,7 @@ impl Hello {
             return Err(Malformed("hello"));
         }
         let cluster = reader.take("hello")?;
-        let (node, incarnation) = (reader.u64("hello")?, reader.u64("hello")?);
+        let (node, disk_id) = (reader.u64("hello")?, reader.u64("hello")?);
         let boot = reader.u64("hello")?;
         let nonce = reader.take("hello")?;
         let name = std::str::from_utf8(reader.rest()).map_err(|_| Malformed("hello: name"))?;
@@ -189,7 +189,7 @@ impl Hello {
             purpose,
             cluster,
             node,
-            incarnation,
+            disk_id,
             boot,
             name,
             nonce,
@@ -330,7 +330,7 @@ mod tests {
             purpose: Purpose::Session,
             cluster: [7; 16],
             node: 3,
-            incarnation: 0x0102,
+            disk_id: 0x0102,
             boot: 9,
             name: NodeName::parse("rabbit@h").expect("a name"),
             nonce: [5; NONCE_BYTES],

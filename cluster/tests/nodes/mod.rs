@@ -37,7 +37,7 @@ pub fn me(node: u64) -> Me {
     Me {
         cluster: CLUSTER,
         node,
-        incarnation: 1000 + node,
+        disk_id: 1000 + node,
         boot: boot(),
         name: name(node),
     }
@@ -50,7 +50,7 @@ pub fn config(node: u64) -> PeersConfig {
 pub fn peer(node: u64, port: u16) -> Peer {
     Peer {
         node,
-        incarnation: Some(1000 + node),
+        disk_id: Some(1000 + node),
         address: address(node, port),
     }
 }

@@ -5,7 +5,7 @@
 //! its last few.
 //!
 //! In the metadata group a check's payload is `1 u8, 1 u8, reserved u16, reserved u32, node u64,
-//! incarnation u64, number u64`, little-endian. In a queue group it is a
+//! boot u64, number u64`, little-endian. In a queue group it is a
 //! [`leveret_queue::entry::Part::Check`].
 
 use std::collections::VecDeque;
@@ -31,7 +31,8 @@ pub struct CheckId {
     /// The id of the requesting node.
     pub node: u64,
     /// The boot number of the requesting node.
-    pub incarnation: u64,
+    #[serde(rename = "incarnation")]
+    pub boot: u64,
     /// The check's number within that process, from 1.
     pub number: u64,
 }
@@ -41,7 +42,7 @@ impl CheckId {
     pub fn session(self) -> SessionId {
         SessionId {
             node: self.node,
-            incarnation: self.incarnation,
+            boot: self.boot,
         }
     }
 
@@ -49,7 +50,7 @@ impl CheckId {
     pub fn of(session: SessionId, number: u64) -> CheckId {
         CheckId {
             node: session.node,
-            incarnation: session.incarnation,
+            boot: session.boot,
             number,
         }
     }
@@ -57,7 +58,7 @@ impl CheckId {
     /// Encodes the check as an entry of the metadata group.
     pub fn encode(self) -> Bytes {
         let mut out = HEADER.to_vec();
-        for word in [self.node, self.incarnation, self.number] {
+        for word in [self.node, self.boot, self.number] {
             out.extend_from_slice(&word.to_le_bytes());
         }
         Bytes::from(out)
@@ -71,7 +72,7 @@ impl CheckId {
             .map(|word| word.try_into().map_or(0, u64::from_le_bytes));
         Some(CheckId {
             node: words.next()?,
-            incarnation: words.next()?,
+            boot: words.next()?,
             number: words.next()?,
         })
     }
@@ -169,7 +170,7 @@ mod tests {
     fn id(number: u64) -> CheckId {
         CheckId {
             node: 2,
-            incarnation: 77,
+            boot: 77,
             number,
         }
     }

@@ -141,10 +141,7 @@ mod tests {
 
     use super::*;
 
-    const SESSION: SessionId = SessionId {
-        node: 1,
-        incarnation: 5,
-    };
+    const SESSION: SessionId = SessionId { node: 1, boot: 5 };
 
     fn empty_batch(number: u64) -> Bytes {
         let mut batch = BatchBuilder::default();

@@ -438,10 +438,9 @@ impl Applied {
     }
 
     /// Forgets the sessions of a node's earlier boots, which will resend nothing.
-    pub fn forget_before(&mut self, boot: SessionId) {
-        self.sessions.retain(|session, _| {
-            session.node != boot.node || session.incarnation >= boot.incarnation
-        });
+    pub fn forget_before(&mut self, process: SessionId) {
+        self.sessions
+            .retain(|session, _| session.node != process.node || session.boot >= process.boot);
     }
 
     /// The number of the session's last applied command, or 0.
@@ -454,11 +453,11 @@ impl Applied {
         self.sessions.keys().copied()
     }
 
-    /// Appends `count u32`, then `node u64, incarnation u64, number u64` for each session.
+    /// Appends `count u32`, then `node u64, boot u64, number u64` for each session.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.sessions.len() as u32).to_le_bytes());
         for (session, number) in &self.sessions {
-            for word in [session.node, session.incarnation, *number] {
+            for word in [session.node, session.boot, *number] {
                 out.extend_from_slice(&word.to_le_bytes());
             }
         }
@@ -469,8 +468,8 @@ impl Applied {
         let mut input = ByteReader::new(bytes);
         let mut sessions = BTreeMap::new();
         for _ in 0..input.u32().ok()? {
-            let (node, incarnation) = (input.u64().ok()?, input.u64().ok()?);
-            sessions.insert(SessionId { node, incarnation }, input.u64().ok()?);
+            let (node, boot) = (input.u64().ok()?, input.u64().ok()?);
+            sessions.insert(SessionId { node, boot }, input.u64().ok()?);
         }
         Some((Applied { sessions }, input.rest()))
     }
@@ -485,10 +484,7 @@ mod tests {
 
     use super::*;
 
-    const SESSION: SessionId = SessionId {
-        node: 1,
-        incarnation: 5,
-    };
+    const SESSION: SessionId = SessionId { node: 1, boot: 5 };
 
     #[derive(Default)]
     struct Carried(Mutex<Vec<(Leader, u64)>>);
@@ -651,10 +647,7 @@ mod tests {
     fn commands_of_other_sessions_are_ignored() {
         let completed = Completed::default();
         let (proposals, _) = proposals(&completed, 1);
-        let other = SessionId {
-            node: 2,
-            incarnation: 5,
-        };
+        let other = SessionId { node: 2, boot: 5 };
         proposals.applied(10, other, 1, Ok(Outcome::default()));
         assert!(completed.lock().is_empty());
     }
@@ -672,10 +665,7 @@ mod tests {
         assert_eq!(Applied::decode(&bytes), Some((applied.clone(), &[9][..])));
         applied.forget_before(SESSION);
         assert!(!applied.take(SESSION, 2));
-        applied.forget_before(SessionId {
-            node: 1,
-            incarnation: 6,
-        });
+        applied.forget_before(SessionId { node: 1, boot: 6 });
         assert!(applied.take(SESSION, 1));
     }
 }

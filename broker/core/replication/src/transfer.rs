@@ -453,10 +453,7 @@ mod tests {
             1,
         );
         machine.admit(&mut entry, 1, &**group.store(), &mut Default::default());
-        let session = SessionId {
-            node: 1,
-            incarnation: 1,
-        };
+        let session = SessionId { node: 1, boot: 1 };
         batch.entry(session, index, &entry.finish(None));
         let payload = batch.finish(None);
         let journal = group.store().journal();

@@ -27,7 +27,7 @@ impl MoveMark {
     fn session(self) -> SessionId {
         SessionId {
             node: Self::NODE,
-            incarnation: self as u64,
+            boot: self as u64,
         }
     }
 

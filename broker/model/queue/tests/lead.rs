@@ -16,10 +16,7 @@ use leveret_queue::{
 use crate::common::{FakeLink, FakeStore, body_of, id_of, limited, message, spec};
 
 const Q: QueueId = 5;
-const SESSION: SessionId = SessionId {
-    node: 1,
-    incarnation: 1,
-};
+const SESSION: SessionId = SessionId { node: 1, boot: 1 };
 
 /// A group with one queue, whose entries are committed at once.
 struct Group {

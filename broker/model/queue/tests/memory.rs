@@ -196,10 +196,7 @@ fn interleave(machine: &mut Machine, replica: &mut Replica, queues: u64, turns: 
         let mut effects = Effects::default();
         machine.admit(&mut builder, 0, &Elsewhere, &mut effects);
         let mut batch = BatchBuilder::default();
-        let session = SessionId {
-            node: 1,
-            incarnation: 1,
-        };
+        let session = SessionId { node: 1, boot: 1 };
         batch.entry(session, turn + 1, &builder.finish(None));
         let at = Location(((turn / 256) << 32) | ((turn % 256) << 18));
         let applied = replica.apply(&batch.finish(None), at, Location::START);

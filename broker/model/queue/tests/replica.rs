@@ -19,12 +19,9 @@ use crate::common::{FakeStore, body_of, id_of, message};
 const Q: QueueId = 5;
 const ONE: SessionId = SessionId {
     node: 1,
-    incarnation: 0x0102_0304,
+    boot: 0x0102_0304,
 };
-const TWO: SessionId = SessionId {
-    node: 2,
-    incarnation: 9,
-};
+const TWO: SessionId = SessionId { node: 2, boot: 9 };
 
 fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();

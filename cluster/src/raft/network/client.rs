@@ -459,7 +459,7 @@ mod tests {
             let me = Me {
                 cluster: [1; 16],
                 node,
-                incarnation: node,
+                disk_id: node,
                 boot: node,
                 name: address.name.clone(),
             };
@@ -472,7 +472,7 @@ mod tests {
             peers.listen(listener);
             let peer = Peer {
                 node,
-                incarnation: None,
+                disk_id: None,
                 address,
             };
             nodes.push((peers, peer));

@@ -101,7 +101,7 @@ impl ClusterTransport {
             return;
         }
         let mut head = encode_epoch(from);
-        head.extend_from_slice(&to.incarnation.to_le_bytes());
+        head.extend_from_slice(&to.boot.to_le_bytes());
         let packing = Packing {
             queue: sequence.unwrap_or(0),
             is_stream,

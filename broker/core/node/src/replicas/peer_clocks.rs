@@ -23,7 +23,6 @@ use crate::Base;
 use crate::base::clock::timeline::{Basis, PeerTime, difference};
 use crate::base::clock::wall_ms;
 use crate::replicas::groups::Groups;
-use crate::replicas::ids::HasBoot;
 use crate::replicas::rpc::{PeerRequest, PeerRpc};
 
 /// A slower response says little about when the peer read its clock: this process may have been
@@ -143,7 +142,7 @@ impl Clocks {
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {
         let known = self.0.lock();
         let known = known.get(&of.node)?;
-        (known.boot == of.boot()).then_some(known.ahead_ms)
+        (known.boot == Boot(of.boot)).then_some(known.ahead_ms)
     }
 
     /// The queue times of those of `nodes` that have answered recently.
@@ -211,7 +210,7 @@ impl PeerClocks {
         let ((clock, basis), steady_ms) = (self.base.queue_time.report(), self.base.now_ms());
         let response = Response {
             steady_ms,
-            boot: self.groups.session_id().boot(),
+            boot: Boot(self.groups.session_id().boot),
             wall_ms: wall_ms(),
             queue_ms: clock.to_queue(steady_ms),
             doubt_ms: clock.doubt_ms,
@@ -252,11 +251,8 @@ impl PeerClocks {
 mod tests {
     use super::*;
 
-    fn process(incarnation: u64) -> SessionId {
-        SessionId {
-            node: 2,
-            incarnation,
-        }
+    fn process(boot: u64) -> SessionId {
+        SessionId { node: 2, boot }
     }
 
     /// Records the response of a peer whose three clocks agree.

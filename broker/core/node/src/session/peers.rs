@@ -44,7 +44,7 @@ impl Peers {
             .member()
             .map(|cluster| cluster.groups.session_id())
         {
-            Some(process) => OwnerId::of_node(process.node, process.incarnation, number),
+            Some(process) => OwnerId::of_node(process.node, process.boot, number),
             None => OwnerId::of_node(0, self.base.now_ms(), number),
         }
     }

@@ -116,16 +116,16 @@ impl ReplicatedGroup {
 
     /// Handles a node's restart: requeues what its earlier sessions held, and forgets their batch
     /// numbers.
-    pub fn node_up(&self, boot: SessionId, now_ms: u64) {
+    pub fn node_up(&self, process: SessionId, now_ms: u64) {
         let mut guard = self.state.lock_for("requeue");
         let state = &mut *guard;
         if let Some(leading) = state.leading.as_mut() {
             self.drop_sessions(leading, now_ms, |session| {
-                session.node == boot.node && session.incarnation < boot.incarnation
+                session.node == process.node && session.boot < process.boot
             });
-            forget_before(&state.replica, &mut leading.batch, boot);
+            forget_before(&state.replica, &mut leading.batch, process);
             leading.propose_soon(now_ms);
-            leading.note_boot(boot);
+            leading.note_boot(process);
         }
         self.unlock_and_flush(guard, now_ms);
     }

@@ -261,10 +261,7 @@ impl ReplicatedGroup {
             suspects: Default::default(),
             reads: Default::default(),
             load_due_ms: u64::MAX,
-            boots: lives
-                .iter()
-                .map(|l| (l.node, Boot(l.incarnation)))
-                .collect(),
+            boots: lives.iter().map(|l| (l.node, Boot(l.boot))).collect(),
             up_sessions: up.into_iter().collect(),
             dropped_consumers: FxHashMap::default(),
             deferred: Vec::new(),

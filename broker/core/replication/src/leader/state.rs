@@ -272,16 +272,16 @@ impl LeaderState {
     }
 
     /// Records a node's boot number, unless a later one is known.
-    pub(super) fn note_boot(&mut self, boot: SessionId) {
-        if !self.is_stale(boot) {
-            self.boots.insert(boot.node, Boot(boot.incarnation));
+    pub(super) fn note_boot(&mut self, process: SessionId) {
+        if !self.is_stale(process) {
+            self.boots.insert(process.node, Boot(process.boot));
         }
     }
 
     /// Whether the session's node has restarted since the session began.
     pub(super) fn is_stale(&self, session: SessionId) -> bool {
         let known = self.boots.get(&session.node);
-        known.is_some_and(|known| Boot(session.incarnation) < *known)
+        known.is_some_and(|known| Boot(session.boot) < *known)
     }
 
     /// Returns the number of the batch that must be applied before a request runs, if any, so that
@@ -494,9 +494,9 @@ impl LeaderState {
 }
 
 /// Adds ops to `batch` that forget the sessions of a node's earlier boots.
-pub(super) fn forget_before(replica: &Replica, batch: &mut BatchBuilder, boot: SessionId) {
+pub(super) fn forget_before(replica: &Replica, batch: &mut BatchBuilder, process: SessionId) {
     for (session, _) in replica.sessions() {
-        if session.node == boot.node && session.incarnation < boot.incarnation {
+        if session.node == process.node && session.boot < process.boot {
             batch.forget(session);
         }
     }

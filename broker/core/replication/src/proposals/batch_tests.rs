@@ -4,10 +4,7 @@ use leveret_topology::{Command, SetGlobalParameter};
 
 use super::*;
 
-const SESSION: SessionId = SessionId {
-    node: 1,
-    incarnation: 5,
-};
+const SESSION: SessionId = SessionId { node: 1, boot: 5 };
 
 /// Records the first and the last number of each entry.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! The entries of the metadata group that hold commands.
 //!
-//! Both kinds begin with `1 u8, kind u8, six zero bytes, node u64, incarnation u64, number u64`.
+//! Both kinds begin with `1 u8, kind u8, six zero bytes, node u64, boot u64, number u64`.
 //!
 //! | kind | cluster version | after the header |
 //! |---|---|---|
@@ -42,7 +42,7 @@ pub(super) fn encode(session: SessionId, commands: &[EncodedCommand<'_>]) -> Byt
     let mut out = Vec::with_capacity(HEADER_BYTES + bytes);
     out.extend_from_slice(&[1, kind, 0, 0, 0, 0, 0, 0]);
     let first = commands.first().map_or(0, |command| command.number);
-    for word in [session.node, session.incarnation, first] {
+    for word in [session.node, session.boot, first] {
         out.extend_from_slice(&word.to_le_bytes());
     }
     for command in commands {
@@ -61,8 +61,8 @@ pub fn entry_head(payload: &[u8]) -> Option<(SessionId, u64)> {
     let Ok([1, SINGLE | BATCH, 0, 0, 0, 0, 0, 0]) = input.array() else {
         return None;
     };
-    let (node, incarnation) = (input.u64().ok()?, input.u64().ok()?);
-    Some((SessionId { node, incarnation }, input.u64().ok()?))
+    let (node, boot) = (input.u64().ok()?, input.u64().ok()?);
+    Some((SessionId { node, boot }, input.u64().ok()?))
 }
 
 /// Splits an entry into its commands, and returns them with their session.
@@ -99,10 +99,7 @@ mod tests {
 
     #[test]
     fn batch_has_the_documented_bytes_and_a_damaged_one_is_refused() {
-        let session = SessionId {
-            node: 3,
-            incarnation: 5,
-        };
+        let session = SessionId { node: 3, boot: 5 };
         let command = |number, is_chained, json| EncodedCommand {
             number,
             is_chained,

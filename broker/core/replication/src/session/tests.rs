@@ -130,10 +130,7 @@ impl Sent {
 /// A session without a leader, and its transport.
 fn without_leader() -> (Session, Arc<Sent>) {
     let sent = Arc::new(Sent::default());
-    let me = SessionId {
-        node: 2,
-        incarnation: 1,
-    };
+    let me = SessionId { node: 2, boot: 1 };
     (Session::new(me, 256, sent.clone()), sent)
 }
 
@@ -624,10 +621,7 @@ impl Transport for Busy {
 #[test]
 fn sending_thread_hands_over_after_its_limit() {
     let busy = Arc::new(Busy::default());
-    let me = SessionId {
-        node: 2,
-        incarnation: 1,
-    };
+    let me = SessionId { node: 2, boot: 1 };
     let session = Arc::new(Session::new(me, 256, busy.clone()));
     session.set_leader(Some(LEADER));
     let set = busy.session.set(Arc::downgrade(&session));

@@ -411,10 +411,7 @@ impl Leader {
         (self.machine).admit(&mut entry, NOW_MS, &NoStore, &mut self.effects);
         let mut batch = BatchBuilder::default();
         self.effects.take_journal().for_each(|own| batch.own(own));
-        let session = SessionId {
-            node,
-            incarnation: 1,
-        };
+        let session = SessionId { node, boot: 1 };
         batch.entry(session, number, &entry.finish(None));
         batch.finish(None)
     }

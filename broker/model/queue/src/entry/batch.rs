@@ -12,7 +12,7 @@
 //!         8  parts
 //!
 //! part    0  node u64                 the session; both 0: the leader's own part
-//!         8  incarnation u64
+//!         8  boot u64
 //!        16  number u64               the session's number of this part, from 1; Create, Remove, Used, Leaving: the queue's id
 //!        24  length u32               of the following entry, a multiple of 8
 //!        28  what u8, argument u8, reserved u16
@@ -64,22 +64,19 @@ pub struct SessionId {
     /// The node.
     pub node: u64,
     /// The boot number of the node's process.
-    pub incarnation: u64,
+    pub boot: u64,
 }
 
 impl SessionId {
     /// The leader's own parts: not numbered, always applied.
-    pub const LEADER: SessionId = SessionId {
-        node: 0,
-        incarnation: 0,
-    };
+    pub const LEADER: SessionId = SessionId { node: 0, boot: 0 };
 
     /// A session that no node has. The entry that replaces a lost one starts by forgetting it. That
     /// entry may then begin it with the number of later parts that have duplicates: their originals
     /// may be lost, so a replica applies so many such parts unchecked.
     pub const FILLER: SessionId = SessionId {
         node: u64::MAX,
-        incarnation: u64::MAX,
+        boot: u64::MAX,
     };
 }
 
@@ -173,7 +170,7 @@ impl BatchBuilder {
     fn add(&mut self, session: SessionId, number: u64, what: u8, argument: u8, entry: &[u8]) {
         debug_assert!(entry.len().is_multiple_of(8), "entries are padded");
         self.buf.reserve(PART_HEADER + entry.len());
-        for word in [session.node, session.incarnation, number] {
+        for word in [session.node, session.boot, number] {
             self.buf.extend_from_slice(&word.to_le_bytes());
         }
         self.buf
@@ -340,7 +337,7 @@ impl<'a> Headers<'a> {
         let header = PartHeader {
             session: SessionId {
                 node: u64_at(head, 0)?,
-                incarnation: u64_at(head, 8)?,
+                boot: u64_at(head, 8)?,
             },
             number: u64_at(head, 16)?,
             length: u32_at(head, 24)? as usize,

@@ -47,7 +47,7 @@ impl Replica {
     pub fn digest_words(&self, mut put: impl FnMut(u64)) {
         put(self.sessions.len() as u64);
         for (session, last) in &self.sessions {
-            [session.node, session.incarnation, *last]
+            [session.node, session.boot, *last]
                 .into_iter()
                 .for_each(&mut put);
         }
@@ -90,7 +90,7 @@ impl Replica {
     /// The bytes of a checkpoint. Little-endian:
     /// ```text
     /// magic u32 = "LVRP" | version u32 = 3 | sessions u32 | queues u32
-    /// sessions × { node u64, incarnation u64, last u64 }                     ascending
+    /// sessions × { node u64, boot u64, last u64 }                     ascending
     /// queues × { queue_id u64, max_priority u32, flags u32, state }           ascending; state: see crate::checkpoint
     /// sections                                                               see crate::checkpoint
     /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) if-empty, 8 records of notes follow the state
@@ -111,7 +111,7 @@ impl Replica {
             out.extend_from_slice(&word.to_le_bytes());
         }
         for (session, last) in &self.sessions {
-            for word in [session.node, session.incarnation, *last] {
+            for word in [session.node, session.boot, *last] {
                 out.extend_from_slice(&word.to_le_bytes());
             }
         }
@@ -153,7 +153,7 @@ impl Replica {
         for _ in 0..sessions {
             let session = SessionId {
                 node: c.u64()?,
-                incarnation: c.u64()?,
+                boot: c.u64()?,
             };
             let known = replica.sessions.last_key_value();
             if known.is_some_and(|(last, _)| *last >= session) {

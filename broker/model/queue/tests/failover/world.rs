@@ -56,7 +56,7 @@ pub struct World {
     oracle: Oracle,
     next_key: Key,
     next_id: u64,
-    next_incarnation: u64,
+    next_boot: u64,
     gone: Vec<SessionId>,
     /// Messages redelivered while a late session still held them. One holder's settle has no
     /// effect.
@@ -84,7 +84,7 @@ impl World {
             oracle: Oracle::default(),
             next_key: 1,
             next_id: 1,
-            next_incarnation: 2,
+            next_boot: 2,
             gone: Vec::new(),
             contested: BTreeSet::new(),
         }
@@ -425,8 +425,8 @@ impl World {
         self.deliver(reliable)?;
         if let Some(node) = dead {
             self.gone.push(self.sessions[node].id);
-            self.sessions[node] = Session::new(node, self.next_incarnation);
-            self.next_incarnation += 1;
+            self.sessions[node] = Session::new(node, self.next_boot);
+            self.next_boot += 1;
             self.mirrors[node].restart()?;
         }
         // A candidate needs one other replica that is not ahead of it.

@@ -200,14 +200,7 @@ fn duplicate_is_a_gap_if_raft_has_dropped_its_original() {
             &broker.store,
             &mut broker.effects,
         );
-        batch.admitted(
-            SessionId {
-                node,
-                incarnation: 1,
-            },
-            1,
-            entry,
-        );
+        batch.admitted(SessionId { node, boot: 1 }, 1, entry);
         batch.finish(None)
     });
     let mut replica = broker.replica.unwrap();

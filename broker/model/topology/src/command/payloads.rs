@@ -422,7 +422,8 @@ pub struct NodeUp {
     /// The node's name, `name@host`.
     pub name: Name,
     /// The node's boot number, 48 bits.
-    pub incarnation: u64,
+    #[serde(rename = "incarnation")]
+    pub boot: u64,
     /// The node's disk id, or zero if not reported.
     #[serde(default)]
     pub disk: u64,
@@ -460,7 +461,8 @@ pub struct NodeDown {
     /// The node's id.
     pub node: u64,
     /// The boot number of the process that is marked down.
-    pub incarnation: u64,
+    #[serde(rename = "incarnation")]
+    pub boot: u64,
 }
 
 /// See [`Command::AdmitNode`].

@@ -200,8 +200,8 @@ pub struct OwnerId(pub u128);
 impl OwnerId {
     /// Builds an id from 16 bits of the node id, 48 bits of the boot number, and a number that is
     /// unique within that boot.
-    pub fn of_node(node: u64, incarnation: u64, number: u64) -> OwnerId {
-        let high = node << 48 | incarnation & ((1 << 48) - 1);
+    pub fn of_node(node: u64, boot: u64, number: u64) -> OwnerId {
+        let high = node << 48 | boot & ((1 << 48) - 1);
         OwnerId(u128::from(high) << 64 | u128::from(number))
     }
 
@@ -211,7 +211,7 @@ impl OwnerId {
     }
 
     /// The boot number of the node's process.
-    pub fn incarnation(self) -> u64 {
+    pub fn boot(self) -> u64 {
         (self.0 >> 64) as u64 & ((1 << 48) - 1)
     }
 }

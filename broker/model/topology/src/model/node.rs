@@ -25,7 +25,8 @@ pub struct NodeInfo {
     /// The node's name, `name@host`.
     pub name: Name,
     /// The latest boot number that the node reported.
-    pub incarnation: u64,
+    #[serde(rename = "incarnation")]
+    pub boot: u64,
     /// Whether the node has announced itself and was not marked down since.
     pub up: bool,
     /// The disk id, drawn at random for each empty data directory. Zero if never reported.

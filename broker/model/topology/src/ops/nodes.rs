@@ -38,7 +38,7 @@ pub(crate) fn unseen(id: u64, name: &Name, state: NodeState) -> NodeInfo {
     NodeInfo {
         id,
         name: name.clone(),
-        incarnation: 0,
+        boot: 0,
         up: false,
         disk: 0,
         address: "".into(),
@@ -92,18 +92,18 @@ impl Topology {
         let info = NodeInfo {
             id: up.node,
             name: up.name.clone(),
-            incarnation: up.incarnation,
+            boot: up.boot,
             up: true,
             disk: if up.disk == 0 { disk } else { up.disk },
             address,
             state,
             // A restart ends maintenance.
-            maintenance: known.is_some_and(|n| n.maintenance && n.incarnation == up.incarnation),
+            maintenance: known.is_some_and(|n| n.maintenance && n.boot == up.boot),
             epoch: up.epoch.max(known.map_or(0, |n| n.epoch)),
         };
         let mut outcome = Outcome::default();
         let known = self.nodes.get(&up.node);
-        if known.is_some_and(|known| known.incarnation > up.incarnation) {
+        if known.is_some_and(|known| known.boot > up.boot) {
             // Boot numbers only rise, so this is a late command from an earlier boot.
             return Ok(outcome);
         }
@@ -114,7 +114,7 @@ impl Topology {
         }
         // Connections of earlier boots are closed, even if the node was never marked down.
         self.close_connections_where(
-            |owner| owner.node() == up.node && owner.incarnation() != up.incarnation,
+            |owner| owner.node() == up.node && owner.boot() != up.boot,
             &mut outcome,
         )?;
         Ok(outcome)
@@ -134,14 +134,14 @@ impl Topology {
     pub(super) fn apply_node_down(&mut self, down: &NodeDown) -> Result<Outcome, Refusal> {
         let mut outcome = Outcome::default();
         if let Some(info) = self.nodes.get_mut(&down.node)
-            && info.incarnation == down.incarnation
+            && info.boot == down.boot
             && info.up
         {
             info.up = false;
             outcome.changed = true;
         }
         self.close_connections_where(
-            |owner| owner.node() == down.node && owner.incarnation() == down.incarnation,
+            |owner| owner.node() == down.node && owner.boot() == down.boot,
             &mut outcome,
         )?;
         Ok(outcome)
@@ -151,7 +151,7 @@ impl Topology {
     /// follow for it.
     pub(crate) fn has_gone(&self, owner: OwnerId) -> bool {
         let node = self.nodes.get(&owner.node());
-        node.is_some_and(|node| !node.up || node.incarnation != owner.incarnation())
+        node.is_some_and(|node| !node.up || node.boot != owner.boot())
     }
 
     pub(super) fn apply_admit_node(&mut self, admit: &AdmitNode) -> Result<Outcome, Refusal> {
@@ -335,11 +335,11 @@ mod tests {
     use crate::model::{NodeState, OwnerId};
     use crate::state::Topology;
 
-    fn up(node: u64, incarnation: u64) -> Command {
+    fn up(node: u64, boot: u64) -> Command {
         Command::NodeUp(NodeUp {
             node,
             name: "leveret@host".into(),
-            incarnation,
+            boot,
             disk: 0,
             address: "".into(),
             epoch: 0,
@@ -361,9 +361,9 @@ mod tests {
         };
         Command::PutVhost(vhost).apply(&mut topology, 1).unwrap();
         let owners = [(1, 7, 1), (1, 7, 2), (1, 8, 1), (2, 7, 1)];
-        for (index, (node, incarnation, number)) in (2..).zip(owners) {
+        for (index, (node, boot, number)) in (2..).zip(owners) {
             let declare = DeclareQueue {
-                exclusive_owner: Some(OwnerId::of_node(node, incarnation, number)),
+                exclusive_owner: Some(OwnerId::of_node(node, boot, number)),
                 ..DeclareQueue::new("/", &format!("q{index}"))
             };
             Command::from(declare).apply(&mut topology, index).unwrap();
@@ -380,10 +380,7 @@ mod tests {
     #[test]
     fn node_down_deletes_its_exclusive_queues() {
         let mut topology = with_queues();
-        let down = Command::NodeDown(NodeDown {
-            node: 1,
-            incarnation: 7,
-        });
+        let down = Command::NodeDown(NodeDown { node: 1, boot: 7 });
         let outcome = down.apply(&mut topology, 10).unwrap();
         assert_eq!(outcome.queues_deleted.len(), 2);
         assert_eq!(names(&topology), ["q4", "q5"]);
@@ -393,21 +390,18 @@ mod tests {
     #[test]
     fn late_exclusive_declare_from_a_down_or_restarted_node_is_refused() {
         let mut topology = with_queues();
-        let mut late = |index, incarnation, command: Option<Command>| {
+        let mut late = |index, boot, command: Option<Command>| {
             if let Some(command) = command {
                 command.apply(&mut topology, index).unwrap();
             }
             let declare = DeclareQueue {
-                exclusive_owner: Some(OwnerId::of_node(1, incarnation, 9)),
+                exclusive_owner: Some(OwnerId::of_node(1, boot, 9)),
                 ..DeclareQueue::new("/", &format!("late{index}"))
             };
             let command = Command::from(declare);
             command.apply(&mut topology, index + 1).is_ok()
         };
-        let down = NodeDown {
-            node: 1,
-            incarnation: 8,
-        };
+        let down = NodeDown { node: 1, boot: 8 };
         assert!(late(10, 8, Some(up(1, 8))));
         assert!(!late(12, 7, None));
         assert!(!late(14, 8, Some(Command::NodeDown(down))));
@@ -424,12 +418,9 @@ mod tests {
         assert!(topology.node(1).is_some_and(|n| n.up));
         // A late `NodeUp` of an earlier boot is ignored.
         assert!(!up(1, 7).apply(&mut topology, 11).unwrap().changed);
-        assert_eq!(topology.node(1).map(|n| n.incarnation), Some(8));
+        assert_eq!(topology.node(1).map(|n| n.boot), Some(8));
         // A late `NodeDown` of an earlier boot is ignored.
-        let late = Command::NodeDown(NodeDown {
-            node: 1,
-            incarnation: 7,
-        });
+        let late = Command::NodeDown(NodeDown { node: 1, boot: 7 });
         assert!(!late.apply(&mut topology, 11).unwrap().changed);
         assert!(topology.node(1).is_some_and(|n| n.up));
         assert!(!up(1, 8).apply(&mut topology, 12).unwrap().changed);
@@ -443,7 +434,7 @@ mod tests {
             Command::NodeUp(NodeUp {
                 node,
                 name: format!("n{node}@h").as_str().into(),
-                incarnation: 7,
+                boot: 7,
                 disk: node,
                 address: "".into(),
                 epoch: 0,
@@ -592,14 +583,12 @@ mod tests {
     #[test]
     fn log_epoch_never_decreases() {
         let mut topology = Topology::new();
-        let said = |incarnation, epoch| match up(1, incarnation) {
+        let said = |boot, epoch| match up(1, boot) {
             Command::NodeUp(up) => Command::NodeUp(NodeUp { epoch, ..up }),
             other => other,
         };
-        for (index, (incarnation, epoch)) in (1..).zip([(7, 0), (8, 2), (8, 0), (9, 1)]) {
-            said(incarnation, epoch)
-                .apply(&mut topology, index)
-                .unwrap();
+        for (index, (boot, epoch)) in (1..).zip([(7, 0), (8, 2), (8, 0), (9, 1)]) {
+            said(boot, epoch).apply(&mut topology, index).unwrap();
         }
         assert_eq!(topology.node(1).map(|n| n.epoch), Some(2));
         let restored = Topology::restore(&topology.snapshot()).unwrap();

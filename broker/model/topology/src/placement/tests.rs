@@ -14,7 +14,7 @@ fn cluster(nodes: u64, version: u16) -> State {
         state.apply(Command::NodeUp(NodeUp {
             node,
             name: format!("n{node}").into(),
-            incarnation: 1,
+            boot: 1,
             disk: node,
             address: "".into(),
             epoch: 0,
@@ -48,8 +48,8 @@ fn declare(state: &mut State, declare: DeclareQueue) -> u32 {
 }
 
 fn down(state: &mut State, node: u64) {
-    let incarnation = 1;
-    state.apply(Command::NodeDown(NodeDown { node, incarnation }));
+    let boot = 1;
+    state.apply(Command::NodeDown(NodeDown { node, boot }));
 }
 
 #[test]

@@ -45,7 +45,7 @@ pub(crate) fn lives_up(topology: &Topology) -> Vec<SessionId> {
 fn session_id(node: &NodeInfo) -> SessionId {
     SessionId {
         node: node.id,
-        incarnation: node.incarnation,
+        boot: node.boot,
     }
 }
 

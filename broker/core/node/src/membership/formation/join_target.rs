@@ -106,9 +106,9 @@ impl Contact {
                     Err(e) => Err(Failure::Final(JoinError::TargetRefuses(name.clone(), e))),
                 }
             }
-            Answer::Candidate { incarnation, list } if list == standalone::nobody() => {
+            Answer::Candidate { disk_id, list } if list == standalone::nobody() => {
                 self.was_standalone = true;
-                Err(self.request_conversion(&address, incarnation).await)
+                Err(self.request_conversion(&address, disk_id).await)
             }
             _ => Err(Failure::Final(JoinError::TargetWaits(name.clone()))),
         }

@@ -60,7 +60,7 @@ impl Listening {
         let name = config.node.name.clone().unwrap_or_else(default_name);
         let name = NodeName::parse(&name)?;
         let me = Me::without_cluster(name)?;
-        let alone = Arc::new(handler(me.incarnation));
+        let alone = Arc::new(handler(me.disk_id));
         let peers = peers_config(config, me)?;
         let handlers = Handlers {
             founding: alone.clone(),
@@ -141,7 +141,7 @@ impl Formation {
                     biased;
                     notice = listening.alone.replaced(self.needs_sure_notice()) => notice,
                     members = await_other_cluster(&self.base.config, &listening.peers) => Replaced {
-                        incarnation: listening.peers.me().incarnation,
+                        disk_id: listening.peers.me().disk_id,
                         sure: false,
                         members,
                     },

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::message::{Joined, Joiner};
+use leveret_cluster::ids::DiskId;
 use leveret_cluster::peers::Peer;
 use leveret_topology::{AdmitNode, Command, NodeState, Topology};
 
 use crate::membership::members::{Membership, MembershipError};
-use crate::replicas::ids::HasDisk;
 
 /// Timeout for committing a joining node's admission.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,7 +36,7 @@ impl Membership {
                 let topology = self.base.topology();
                 let known = topology.nodes().find(|n| n.name == name);
                 if let Some(known) = known
-                    && known.disk_id() == joiner.disk_id()
+                    && known.disk == joiner.disk_id
                     && known.state != NodeState::Leaving
                 {
                     return Ok(self.join_response(&topology, known.id));
@@ -50,7 +50,7 @@ impl Membership {
                 node: id,
                 name: name.into(),
                 address: joiner.address.to_string().as_str().into(),
-                disk: joiner.incarnation,
+                disk: joiner.disk_id,
             });
             match self.groups.submit(&admit, ADMIT_TIMEOUT).await {
                 Ok(_) => tracing::info!(node = id, name, "admitted a node to the cluster"),
@@ -73,7 +73,7 @@ impl Membership {
             joined.members.push(Member {
                 node: peer.node,
                 name: peer.address.name,
-                incarnation: peer.incarnation.unwrap_or(0),
+                disk_id: peer.disk_id.unwrap_or(0),
             });
             joined.places.push((peer.address.host, peer.address.port));
         }
@@ -87,7 +87,7 @@ pub(crate) fn peers_of(joined: &Joined) -> Vec<Peer> {
         .addresses()
         .map(|(member, address)| Peer {
             node: member.node,
-            incarnation: member.disk_id().known(),
+            disk_id: DiskId(member.disk_id).known(),
             address,
         })
         .collect()

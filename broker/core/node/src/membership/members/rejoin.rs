@@ -147,7 +147,7 @@ impl Order {
                 cluster: cluster.cluster,
                 queue_groups: cluster.queue_groups,
                 node: own.node,
-                incarnation: known.map_or(own.incarnation, |known| known.incarnation),
+                disk_id: known.map_or(own.disk_id, |known| known.disk_id),
                 name: own.name.clone(),
                 journal: base.store().journal().uuid(),
             };

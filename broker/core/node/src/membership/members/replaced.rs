@@ -26,7 +26,7 @@ async fn candidate_disk(connections: &Peers, peer: &Peer) -> Option<u64> {
     let asked = connections.ask(&peer.address, message::kind::ASK, Vec::new(), PROBE_TIMEOUT);
     let (_, answer) = asked.await.ok()?;
     match message::decode_answer(&answer) {
-        Ok(Answer::Candidate { incarnation, .. }) => Some(incarnation),
+        Ok(Answer::Candidate { disk_id, .. }) => Some(disk_id),
         _ => None,
     }
 }
@@ -55,14 +55,12 @@ impl Membership {
     ) -> Option<String> {
         let disk = candidate_disk(connections, peer).await?;
         self.notify_if_standalone(connections, peer, members).await;
-        (peer.incarnation? != disk).then(|| peer.address.name.to_string())
+        (peer.disk_id? != disk).then(|| peer.address.name.to_string())
     }
 
     async fn notify_if_standalone(&self, connections: &Peers, peer: &Peer, members: &[Peer]) {
         let name = &peer.address.name;
-        let Some(incarnation) =
-            standalone::standalone_incarnation(connections, &peer.address).await
-        else {
+        let Some(disk_id) = standalone::standalone_disk_id(connections, &peer.address).await else {
             return;
         };
         if self.exchange_rosters(&peer.address).await.is_some() {
@@ -89,7 +87,7 @@ impl Membership {
         }
         let others = members.iter().filter(|other| other.node != peer.node);
         let notice = Replaced {
-            incarnation,
+            disk_id,
             sure: has_majority,
             members: others.map(|other| other.address.clone()).collect(),
         };

@@ -273,7 +273,7 @@ impl<'a> Driver<'a> {
         let cut = self.source.cut().ok_or(MoveObstacle::Interrupted)?;
         let cut = cut
             .iter()
-            .map(|(session, batch)| (session.node, session.incarnation, *batch))
+            .map(|(session, batch)| (session.node, session.boot, *batch))
             .collect();
         let is_switched = mover.commit(MoveChange::Switch { id: open.id, cut });
         is_switched

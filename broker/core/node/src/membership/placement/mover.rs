@@ -241,8 +241,8 @@ mod tests {
         let mut settings = PlacementSettings::default();
         settings.replace_after_ms = Some(60_000);
         let (mut mover, mut topology) = (Mover::new(settings), Topology::new());
-        let (node, incarnation) = (2, 1);
-        let down = Command::NodeDown(NodeDown { node, incarnation });
+        let (node, boot) = (2, 1);
+        let down = Command::NodeDown(NodeDown { node, boot });
         let absent = Command::from(PlacementChange::MarkAbsent { node });
         let idle = Command::SetClusterVersion(4);
         let start = Instant::now();

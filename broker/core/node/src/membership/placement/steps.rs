@@ -402,15 +402,15 @@ mod tests {
             cluster.apply(Command::ForgetNode(ChangeNode { node }));
         }
         assert!(!is_lost(&cluster, 3));
-        for (node, incarnation) in [(1, 1), (2, 1)] {
-            cluster.apply(Command::NodeDown(NodeDown { node, incarnation }));
+        for (node, boot) in [(1, 1), (2, 1)] {
+            cluster.apply(Command::NodeDown(NodeDown { node, boot }));
         }
         assert!(!is_lost(&cluster, 0) && is_lost(&cluster, 3));
     }
 
     #[test]
     fn replacement_does_not_wait_for_a_dead_voter_that_had_lost_its_log() {
-        let (group, node, incarnation) = (PLACED_TRANSIENT.start, 3, 1);
+        let (group, node, boot) = (PLACED_TRANSIENT.start, 3, 1);
         let forget = Command::ForgetNode(ChangeNode { node });
         for give_up in [forget, PlacementChange::MarkAbsent { node }.into()] {
             let mut cluster = Cluster::new();
@@ -421,7 +421,7 @@ mod tests {
                 placed_target(&cluster.0, (group, placed), present.into_iter())
             };
             cluster.apply(up(node, 1));
-            cluster.apply(Command::NodeDown(NodeDown { node, incarnation }));
+            cluster.apply(Command::NodeDown(NodeDown { node, boot }));
             assert!(target(&cluster, &placed).voters.contains(&learner));
             cluster.apply(give_up);
             let wanted = target(&cluster, &placed);

@@ -97,9 +97,9 @@ mod tests {
 
     #[test]
     fn running_learner_replaces_a_leaving_voter() {
-        let (node, incarnation) = (6, 1);
+        let (node, boot) = (6, 1);
         let more = [
-            Command::NodeDown(NodeDown { node, incarnation }),
+            Command::NodeDown(NodeDown { node, boot }),
             Command::ForgetNode(ChangeNode { node: 2 }),
         ];
         assert_eq!(target(4, &more, &[1, 2, 3, 4, 5]).0, [1, 3, 4, 5, 7]);

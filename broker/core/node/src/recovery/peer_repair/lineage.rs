@@ -31,7 +31,7 @@ impl Repair {
 
     fn boots(&self) -> BTreeMap<u64, u64> {
         let topology = self.base.topology();
-        topology.nodes().map(|n| (n.id, n.incarnation)).collect()
+        topology.nodes().map(|n| (n.id, n.boot)).collect()
     }
 
     /// The applied members, unless they are `known` or a membership has yet to be applied.

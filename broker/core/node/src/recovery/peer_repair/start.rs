@@ -136,7 +136,7 @@ async fn listen(
     let me = Me {
         cluster: identity.cluster,
         node: identity.node,
-        incarnation: identity.incarnation,
+        disk_id: identity.disk_id,
         ..Me::without_cluster(identity.name.clone())?
     };
     let peers = peers_config(config, me)?;

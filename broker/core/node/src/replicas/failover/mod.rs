@@ -19,7 +19,6 @@ use crate::replicas::failover::log::FailoverLog;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
 use crate::replicas::groups::Groups;
-use crate::replicas::ids::HasBoot;
 use crate::replicas::leadership::Leadership;
 use crate::replicas::lease::{
     Leases, is_given_up, is_reachable_only_by_peers, reachable_only_by_peers,
@@ -214,23 +213,20 @@ impl Failover {
                 .topology()
                 .node(id)
                 .filter(|n| n.up)
-                .map(HasBoot::boot);
+                .map(|node| node.boot);
             let Some(boot) = known.filter(|_| may_propose) else {
                 continue;
             };
             // A firewall that has cut this node off may open its links one after the other.
             let has_exited = self.detector.has_exited(id)
-                && peer.is_some_and(|p| p.boot() == boot)
+                && peer.is_some_and(|p| p.boot == boot)
                 && (since.age() >= METADATA_LEASE || self.rpc.proven_state(id) == PeerState::Gone);
             let proposed_at = lost.proposed_at.get(&id);
             let is_down = (has_exited || since.age() >= MARK_DOWN_TIMEOUT)
                 && !is_reachable_only_by_peers(&*self.leases, id);
             if is_down && proposed_at.is_none_or(|t| t.age() >= RETRY_INTERVAL) {
                 lost.proposed_at.insert(id, leveret_host::now());
-                let down = Command::NodeDown(NodeDown {
-                    node: id,
-                    incarnation: boot.0,
-                });
+                let down = Command::NodeDown(NodeDown { node: id, boot });
                 self.groups
                     .proposals()
                     .propose_once(&down, Box::new(|_| ()));
@@ -251,7 +247,7 @@ impl Failover {
         let up = Command::NodeUp(NodeUp {
             node: self.groups.id(),
             name: self.base.name().into(),
-            incarnation: self.groups.session_id().incarnation,
+            boot: self.groups.session_id().boot,
             // A zero disk id and an empty address keep the recorded values.
             disk: 0,
             address: "".into(),
@@ -281,7 +277,7 @@ impl Failover {
         let is_down = {
             let topology = self.base.topology();
             let own = topology.node(self.groups.id());
-            own.is_some_and(|own| !own.up && own.boot() == self.groups.session_id().boot())
+            own.is_some_and(|own| !own.up && own.boot == self.groups.session_id().boot)
         };
         if is_down {
             self.handle_marked_down();

@@ -9,14 +9,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leveret_cluster::identity::Identity;
+use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Peer, Peers};
 use leveret_storage::disk::Disk;
 use leveret_topology::Topology;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::replicas::ids::HasDisk;
 
 /// The sources of peer addresses, and where the address book is stored.
 pub struct AddressSources {
@@ -129,11 +128,11 @@ impl Directory {
             let Some(address) = address.or_else(|| before.map(|p| p.address.clone())) else {
                 continue;
             };
-            let disk = node.disk_id().known();
-            let incarnation = disk.or_else(|| before.and_then(|p| p.incarnation));
+            let disk = DiskId(node.disk).known();
+            let disk_id = disk.or_else(|| before.and_then(|p| p.disk_id));
             let peer = Peer {
                 node: node.id,
-                incarnation,
+                disk_id,
                 address,
             };
             peers.insert(node.id, peer);

@@ -70,10 +70,7 @@ mod tests {
                 address: "".into(),
                 disk: 3,
             }),
-            Command::NodeDown(NodeDown {
-                node: 2,
-                incarnation: 1,
-            }),
+            Command::NodeDown(NodeDown { node: 2, boot: 1 }),
             Command::ForgetNode(ChangeNode { node: 2 }),
         ];
         let mut topology = Topology::new();

@@ -265,8 +265,8 @@ mod tests {
     fn joining_and_leaving_nodes_count_only_if_they_may_vote() {
         let forget = |node| Command::ForgetNode(ChangeNode { node });
         let down = |node| {
-            let incarnation = 1;
-            Command::NodeDown(NodeDown { node, incarnation })
+            let boot = 1;
+            Command::NodeDown(NodeDown { node, boot })
         };
         let admit = Command::AdmitNode(AdmitNode {
             node: 9,
@@ -295,10 +295,7 @@ mod tests {
                 address: "".into(),
                 disk: 3,
             }),
-            Command::NodeDown(NodeDown {
-                node: 2,
-                incarnation: 1,
-            }),
+            Command::NodeDown(NodeDown { node: 2, boot: 1 }),
             Command::ForgetNode(ChangeNode { node: 2 }),
         ];
         let (topology, start) = (topology(2, &changes), Instant::now());

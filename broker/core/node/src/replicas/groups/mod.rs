@@ -355,7 +355,7 @@ pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::Command {
     leveret_topology::Command::NodeUp(leveret_topology::NodeUp {
         node,
         name: format!("n{node}@h").as_str().into(),
-        incarnation: 1,
+        boot: 1,
         disk: node,
         address: "".into(),
         epoch,

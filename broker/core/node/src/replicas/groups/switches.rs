@@ -41,7 +41,7 @@ impl Groups {
                 let own = history
                     .cut
                     .get(&self.id())
-                    .filter(|(boot, _)| *boot == self.session.incarnation);
+                    .filter(|(boot, _)| *boot == self.session.boot);
                 sessions.push(SwitchedSession {
                     session,
                     switches,

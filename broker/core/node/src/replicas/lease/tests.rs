@@ -117,7 +117,7 @@ struct Seen {
 
 impl Seen {
     fn new(voters: u64, second: PeerState) -> Seen {
-        let (node, incarnation) = (1, 1);
+        let (node, boot) = (1, 1);
         Seen {
             voters: (1..=voters).collect(),
             now_ms: 10_000,
@@ -126,7 +126,7 @@ impl Seen {
             polled_ms: None,
             led_since: None,
             index: AtomicU64::new(7),
-            proposals: Proposals::new(SessionId { node, incarnation }, Arc::new(Nowhere)),
+            proposals: Proposals::new(SessionId { node, boot }, Arc::new(Nowhere)),
         }
     }
 }

@@ -218,7 +218,7 @@ impl MetadataMachine {
             tracing::trace!(
                 target: HISTORY,
                 proposer = session.node,
-                boot = session.incarnation,
+                boot = session.boot,
                 number,
                 index = log_index,
                 "applied a command"
@@ -254,7 +254,7 @@ impl MetadataMachine {
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
                 node: down.node,
-                incarnation: down.incarnation,
+                boot: down.boot,
             };
             if host.life() == Some(over) {
                 host.told_down();
@@ -264,7 +264,7 @@ impl MetadataMachine {
         if let Command::NodeUp(up) = &numbered.command {
             let life = SessionId {
                 node: up.node,
-                incarnation: up.incarnation,
+                boot: up.boot,
             };
             self.sessions.forget_before(life);
             host.node_begun(life);
@@ -275,7 +275,7 @@ impl MetadataMachine {
         {
             self.sessions.forget_before(SessionId {
                 node: removed.node,
-                incarnation: u64::MAX,
+                boot: u64::MAX,
             });
         }
         if numbered.command.is_about_nodes() {

@@ -46,7 +46,7 @@ impl StreamAddresses {
         let body = Some(body).filter(|body| body.len() <= ENDPOINT_BYTES_MAX)?;
         let endpoint = serde_json::from_slice(body).ok()?;
         let peers = &mut self.0.lock().peers;
-        peers.insert(from.node, (from.incarnation, endpoint));
+        peers.insert(from.node, (from.boot, endpoint));
         Some(())
     }
 

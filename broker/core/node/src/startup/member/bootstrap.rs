@@ -78,7 +78,7 @@ impl Joining {
         Me {
             cluster: identity.cluster,
             node: identity.node,
-            incarnation: identity.incarnation,
+            disk_id: identity.disk_id,
             boot: self.boot,
             name: identity.name.clone(),
         }

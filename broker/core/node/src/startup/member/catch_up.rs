@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::identity::{Identity, Phase};
-use leveret_cluster::ids::Boot;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
@@ -15,7 +14,6 @@ use leveret_topology::{Command, NodeUp};
 use super::files::ClusterFiles;
 use crate::Node;
 use crate::replicas::groups::{Groups, Mirrored};
-use crate::replicas::ids::HasBoot;
 
 /// Poll interval during startup.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,8 +42,8 @@ pub async fn announce_and_catch_up(
     let up = Command::NodeUp(NodeUp {
         node: groups.id(),
         name: node.name().into(),
-        incarnation: groups.session_id().incarnation,
-        disk: identity.incarnation,
+        boot: groups.session_id().boot,
+        disk: identity.disk_id,
         address: own.to_string().as_str().into(),
         epoch: groups.generations().epoch(),
         founders: founders.collect(),
@@ -65,7 +63,7 @@ pub async fn announce_and_catch_up(
         let is_applied = {
             let topology = node.topology();
             let known = topology.node(groups.id());
-            known.is_some_and(|n| n.up && n.boot() == groups.session_id().boot())
+            known.is_some_and(|n| n.up && n.boot == groups.session_id().boot)
         };
         if is_applied {
             break;
@@ -97,8 +95,8 @@ pub async fn announce_and_catch_up(
 /// Fails, and asks for a restart, if the cluster knows a later boot of this node, and so ignores
 /// this one. The data directory is then an older copy, and the clock is behind.
 fn restart_if_boot_is_stale(node: &Node, groups: &Groups) -> Result<(), String> {
-    let known = node.topology().node(groups.id()).map(HasBoot::boot);
-    let Some(Boot(known)) = known.filter(|known| *known > groups.session_id().boot()) else {
+    let known = node.topology().node(groups.id()).map(|node| node.boot);
+    let Some(known) = known.filter(|known| *known > groups.session_id().boot) else {
         return Ok(());
     };
     ClusterFiles::create(&node.base.config.node.data_dir)?.next_boot(known)?;

@@ -89,7 +89,7 @@ impl ClusterFiles {
             let address = addresses.iter().find(|a| a.name == *name)?.clone();
             Some(Peer {
                 node,
-                incarnation: None,
+                disk_id: None,
                 address,
             })
         });
@@ -123,7 +123,7 @@ impl ClusterFiles {
     ) -> Arc<Standing> {
         let mut groups = Groups::base_ids(identity.queue_groups.into()).chain([METADATA_GROUP]);
         let has_all_groups = groups.all(|group| recovered.has_raft(group));
-        let process = (identity.node, identity.incarnation, peers.me().boot);
+        let process = (identity.node, identity.disk_id, peers.me().boot);
         let (disk, end) = (Arc::clone(&self.disk), recovered.report.end);
         let has_run = recovered.has_raft(METADATA_GROUP);
         Standing::open(disk, &self.dir, process, end, has_run, has_all_groups)

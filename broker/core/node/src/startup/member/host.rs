@@ -14,7 +14,6 @@ use leveret_cluster::name::NodeName;
 use leveret_storage::disk::Disk;
 
 use crate::membership::members::peers_of;
-use crate::replicas::ids::HasDisk;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::wiring::node::admin_handler::handle_external;
 use crate::{Node, Presence};
@@ -45,7 +44,7 @@ impl Host for ClusterHost {
             Some(Member {
                 node: node.id,
                 name: NodeName::parse(&node.name).ok()?,
-                incarnation: node.disk,
+                disk_id: node.disk,
             })
         });
         named.collect()
@@ -128,6 +127,6 @@ impl Host for ClusterHost {
         };
         let topology = node_here.topology();
         let known = topology.forgotten_node(node);
-        known.is_some_and(|n| n.disk_id().may_be(DiskId(disk_id)))
+        known.is_some_and(|n| DiskId(n.disk).may_be(DiskId(disk_id)))
     }
 }

@@ -189,7 +189,7 @@ impl Member {
         let mut search = None;
         if seeds.is_empty() && node.base.config.discovers_peers() {
             if identity.phase == Phase::Candidate {
-                let disk = Some(DiskId(identity.incarnation));
+                let disk = Some(DiskId(identity.disk_id));
                 search = Some(Search::new(&node.base.config, disk)?);
             } else {
                 seeds = files.last_members(&identity, &own)?;

@@ -38,7 +38,7 @@ pub(super) fn config(node: u64) -> PeersConfig {
     let me = Me {
         cluster: [7; 16],
         node,
-        incarnation: node,
+        disk_id: node,
         boot: node,
         name: name(node),
     };
@@ -65,7 +65,7 @@ impl ClusterNode {
             cluster: [7; 16],
             queue_groups,
             node: 1,
-            incarnation: 1,
+            disk_id: 1,
             name: name(1),
             journal: [0; 16],
         };

@@ -4,7 +4,6 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use leveret_bytes::ByteReader;
-use leveret_cluster::ids::Boot;
 use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
 use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::{GroupId, METADATA_GROUP};
@@ -14,7 +13,7 @@ use leveret_replication::session::Leader;
 use leveret_replication::{FromLeader, ToLeader};
 
 use crate::replicas::groups::log_reports::LogReport;
-use crate::replicas::ids::{HasBoot, LinkId, RequestId};
+use crate::replicas::ids::{LinkId, RequestId};
 use crate::replicas::rpc::{QuietClients, decode_leader, decode_reply, encode_epoch, kind};
 use crate::wiring::cluster_node::parts::Parts;
 use crate::wiring::cluster_node::receiver::Receiver;
@@ -67,7 +66,7 @@ pub(super) fn dispatch(
         kind::TO_LEADER => Forwarded::decode(parts, frame)?.admit(session, base.now_ms()),
         kind::FROM_LEADER => {
             let leader = decode_leader(from, &mut input).ok_or(SHORT)?;
-            if Boot(input.u64().or(Err(SHORT))?) != groups.session_id().boot() {
+            if input.u64().or(Err(SHORT))? != groups.session_id().boot {
                 // Addressed to an earlier process of this node.
                 return Ok(());
             }
@@ -204,7 +203,7 @@ impl Handler for SessionService {
             let node = inbound.peer().node;
             let session = SessionId {
                 node,
-                incarnation: inbound.peer().boot,
+                boot: inbound.peer().boot,
             };
             let mut receiver = Receiver::new(parts, session);
             let mut is_first = true;

@@ -22,7 +22,7 @@ use super::frames::{SHORT, dispatch};
 use super::held_frames::HeldFrames;
 use super::inboxes::Inboxes;
 use super::parts::Parts;
-use crate::replicas::ids::{HasBoot, LinkId, RequestId};
+use crate::replicas::ids::{LinkId, RequestId};
 use crate::replicas::rpc::{decode_leader, kind, sequence};
 
 const MALFORMED: &str = "malformed packed deliveries";
@@ -231,7 +231,7 @@ impl<'a> Receiver<'a> {
                 self.request(id, references);
             }
         }
-        if boot != parts.groups.session_id().boot() {
+        if boot != Boot(parts.groups.session_id().boot) {
             // Addressed to an earlier process of this node.
             return Ok(());
         }

@@ -146,7 +146,7 @@ impl Handler for Greeter {
 fn peer(node: u64, port: u16) -> Peer {
     Peer {
         node,
-        incarnation: Some(node),
+        disk_id: Some(node),
         address: NodeAddress {
             name: name(node),
             host: "127.0.0.1".into(),
@@ -264,16 +264,13 @@ fn leader_frames_are_accepted_after_racing_announcements() {
         .handle_announcement(MIRRORED_DURABLE, leader(2, 6), LinkId(2));
     // Simulates another thread that passed the check for an earlier leader just before.
     *mirrored.via.lock() = Some((leader(3, 5), (LinkId(3), LinkId::NONE)));
-    let session = SessionId {
-        node: 2,
-        incarnation: 7,
-    };
+    let session = SessionId { node: 2, boot: 7 };
     let header = Header {
         kind: kind::FROM_LEADER,
         group: MIRRORED_DURABLE as u16,
         ..Header::default()
     };
-    let head = [6, 1, cluster.raft_groups().session_id().incarnation];
+    let head = [6, 1, cluster.raft_groups().session_id().boot];
     let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
     FromLeader::NotLeading.encode(&mut body);
     let body = body.into();
@@ -329,19 +326,13 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     let cluster = cluster();
     let told = Arc::new(Mutex::new(false));
     let sender = Arc::clone(&told);
-    let command = Command::NodeDown(NodeDown {
-        node: 3,
-        incarnation: 1,
-    });
+    let command = Command::NodeDown(NodeDown { node: 3, boot: 1 });
     cluster
         .raft_groups()
         .proposals()
         .propose(&command, Box::new(move |_| *sender.lock() = true));
     cluster.parts.failover.handle_peer_lost(2);
-    let session = SessionId {
-        node: 2,
-        incarnation: 7,
-    };
+    let session = SessionId { node: 2, boot: 7 };
     let header = Header {
         kind: kind::APPLIED,
         ..Header::default()

@@ -53,7 +53,7 @@ impl Node {
         let (base, metadata, damage) = (&self.base, &self.metadata, &self.damage);
         let session = SessionId {
             node: directory.identity().node,
-            incarnation: boot,
+            boot,
         };
         let groups_per_class = directory.identity().queue_groups.into();
         let transport = Arc::new(ClusterTransport::default());

@@ -33,11 +33,11 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(node: usize, incarnation: u64) -> Self {
+    pub fn new(node: usize, boot: u64) -> Self {
         Session {
             id: SessionId {
                 node: node as u64 + 1,
-                incarnation,
+                boot,
             },
             next_number: 1,
             sent: VecDeque::new(),

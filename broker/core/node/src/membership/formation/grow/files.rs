@@ -106,7 +106,7 @@ pub(super) fn commit(base: &Base, disk: &dyn Disk, name: NodeName) -> Result<(),
         cluster: random()?,
         queue_groups: base.config.cluster.queue_groups,
         node: NODE,
-        incarnation: super::disk_id(base).0,
+        disk_id: super::disk_id(base).0,
         ..candidate?
     };
     let written = identity.write(disk, &cluster_dir(&base.config));
@@ -178,7 +178,7 @@ fn write_member_files(
     let listed = founders(config)?;
     let own = Peer {
         node: NODE,
-        incarnation: Some(identity.incarnation),
+        disk_id: Some(identity.disk_id),
         address: own_address(config, &identity.name, &listed),
     };
     if listed.is_empty() && !config.discovery.backend.is_stateful_set() {

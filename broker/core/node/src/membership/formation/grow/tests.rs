@@ -378,8 +378,8 @@ fn listed_node_converts_only_when_all_others_are_empty() {
     let [a, b, c] = ["a@h", "b@h", "c@h"].map(|name| NodeName::parse(name).expect("a name"));
     let names = InitialMembers::new([a, b.clone(), c.clone()]);
     let candidate = |list| {
-        let incarnation = 1;
-        Some(Answer::Candidate { incarnation, list })
+        let disk_id = 1;
+        Some(Answer::Candidate { disk_id, list })
     };
     let judge = |answer| {
         let answers = [(b.clone(), candidate(names.hash())), (c.clone(), answer)];

@@ -129,7 +129,7 @@ mod tests {
                 members: vec![Member {
                     node: 2,
                     name,
-                    incarnation: 9,
+                    disk_id: 9,
                 }],
                 places: vec![("host".into(), 25672)],
             },

@@ -25,7 +25,6 @@ use super::rejoin;
 use crate::Base;
 use crate::membership::members::{Membership, MembershipError};
 use crate::replicas::groups::member_ids::lacks_log;
-use crate::replicas::ids::{HasBoot, HasDisk};
 
 pub(super) use self::message::Roster;
 
@@ -66,7 +65,7 @@ impl Membership {
         };
         if let Some(id) = roster.member(receiver.as_str()).map(|member| member.node) {
             let known = topology.node(id).filter(|_| is_applied);
-            roster.boot = known.map_or(UNKNOWN_BOOT, HasBoot::boot);
+            roster.boot = known.map_or(UNKNOWN_BOOT, |node| Boot(node.boot));
             roster.can_restore &= !votes_alone(&voters, id);
         }
         Some(roster)
@@ -89,7 +88,7 @@ impl Membership {
             .base
             .topology()
             .node(own)
-            .map_or(Boot(0), HasBoot::boot);
+            .map_or(Boot(0), |node| Boot(node.boot));
         let applied = self.repair.applied_members().await;
         // Copies may have elected a leader and applied nothing. Their recovery needs the new members,
         // which they must not meet with that log. The log is read before the membership too.
@@ -114,7 +113,7 @@ impl Membership {
             None => Action::CatchUp,
         };
         let is_listed = roster.member(self.base.name()).is_some_and(|listed| {
-            listed.node == own && listed.disk_id().may_be(identity.disk_id())
+            listed.node == own && DiskId(listed.disk_id).may_be(DiskId(identity.disk_id))
         });
         match action {
             // The node may have stopped before it saved the addresses of the members in its log.
@@ -249,7 +248,9 @@ pub(crate) async fn answer_standalone(
     request: &[u8],
 ) -> Result<Vec<u8>, MembershipError> {
     let roster = Roster::decode(request)?;
-    let disk = roster.member(base.name()).map(HasDisk::disk_id);
+    let disk = roster
+        .member(base.name())
+        .map(|member| DiskId(member.disk_id));
     if disk != Some(own_disk) {
         return Err(MembershipError::OtherDisk);
     }

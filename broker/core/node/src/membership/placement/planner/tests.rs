@@ -79,8 +79,8 @@ impl Cluster {
     }
 
     fn kill(&mut self, node: u64) {
-        let incarnation = 1;
-        self.apply(Command::NodeDown(NodeDown { node, incarnation }));
+        let boot = 1;
+        self.apply(Command::NodeDown(NodeDown { node, boot }));
         self.conditions.reachable.remove(&node);
     }
 

@@ -88,7 +88,7 @@ fn requests_have_the_bytes_of_release_0_4_0() {
         PeerRequest::CheckMirrors(CheckRequest {
             id: CheckId {
                 node: 1,
-                incarnation: 2,
+                boot: 2,
                 number: 3,
             },
             groups: vec![0, 256],
