@@ -59,7 +59,7 @@ impl ClusterNode {
         let dir = Path::new("cluster");
         disk.create_dir_all(dir).expect("a folder");
         let power = Power::open(disk.clone(), dir, b"host", None).expect("a writable disk");
-        let standing = Standing::open(disk.clone(), dir, (1, 1, BOOT), Location::ZERO, true);
+        let standing = Standing::open(disk.clone(), dir, (1, 1, BOOT), Location::ZERO, false, true);
         let identity = Identity {
             phase: Phase::Member,
             cluster: [7; 16],
