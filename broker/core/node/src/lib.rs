@@ -127,7 +127,6 @@ pub(crate) use tools::backup::Backup;
 
 /// Publishers, readers, consumer groups and stored offsets of streams.
 pub mod streams {
-
     pub use crate::queues::streams::{StreamAdmin, StreamError};
     pub use crate::session::channel::streams::OffsetSpec;
     pub use crate::session::channel::streams::member::GroupMember;
