@@ -17,7 +17,7 @@ def test_modules_form_no_import_cycle(source):
 
 def test_groups_of_the_node_use_only_later_rows_of_its_table():
     order = [layout.names_in(row[0])[0] for row in layout.table_rows(layout.NODE / "lib.rs")]
-    order.insert(0, "internal")
+    order.insert(0, "streams")
     assert {*order[1:], "lib.rs"} == {entry.name for entry in layout.NODE.iterdir()}
     edges = layout.imports(layout.NODE)[()]
     assert not {edge: lines for edge, lines in edges.items() if order.index(edge[0]) > order.index(edge[1])}
