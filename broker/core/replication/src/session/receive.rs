@@ -250,7 +250,7 @@ impl Session {
         let Some(pending) = inner.requests.remove(&request) else {
             return;
         };
-        let ToLeader::Attach { attach, .. } = pending.msg else {
+        let ToLeader::Attach { attach, .. } = &pending.msg else {
             return;
         };
         let key = attach.key;
