@@ -317,18 +317,6 @@ impl BodyStore {
         }
     }
 
-    fn split(&self, location: Location) -> (&Journal, leveret_storage::Location) {
-        let journal = if location.is_journaled() {
-            &self.journal
-        } else {
-            &self.pager
-        };
-        (
-            journal,
-            leveret_storage::Location::from_u64(location.0 & !Location::PAGED),
-        )
-    }
-
     /// Removes sealed pager segments that have no live messages and no pin.
     pub fn trim_pager(&self) {
         for segment in self.pager.segments() {
