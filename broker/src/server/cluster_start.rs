@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leveret_cluster::name::NodeAddress;
 use leveret_config::Config;
 use leveret_node::{
-    Member, Node, Presence, StartReport, external_commands, open_listed, open_member,
+    Member, Node, Presence, StartReport, check_peers, external_commands, open_listed, open_member,
 };
 use leveret_shovel::registry::check_import;
 
@@ -39,6 +39,11 @@ pub(super) async fn start(
     mut signals: Signals,
     frontend: &dyn Frontend,
 ) -> Result<Begun, String> {
+    tokio::select! {
+        biased;
+        checked = check_peers(&config, &join_targets) => checked?,
+        signal = &mut signals => return signal.map(|_| Begun::Ended),
+    }
     if let Some(node) = open_listed(&config, memory_bytes)? {
         let stop = Arc::clone(node.stop());
         let begun = convert(Arc::new(node), presence, signals, frontend).await;

@@ -68,10 +68,6 @@ impl Host for InProcess {
         leveret_transport::dial(&self.node, &self.amqp, None, trusted)
     }
 
-    fn verifies_bare_uris(&self) -> bool {
-        leveret_node::link_tls::verifies_bare_uris(self.node.base())
-    }
-
     fn stores_originals(&self) -> bool {
         ClusterFeature::Originals.is_on(self.node.base())
     }

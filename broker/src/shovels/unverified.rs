@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leveret_node::{Node, link_tls};
 
-/// Interval between checks. After the start, only an import or an older peer adds such a link.
+/// Interval between checks. After the start, only an import adds such a link.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Logs one warning for each link in each run of the node.

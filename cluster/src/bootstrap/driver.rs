@@ -11,6 +11,7 @@ use leveret_storage::disk::Disk;
 use tokio::sync::{Mutex, watch};
 
 use super::message::{self, Joined, Joiner, kind};
+use super::outdated::{self, OutdatedPeer};
 use super::{Answer, InitialMembers, Member, Plan, Step, Waiting, decide, take_plan};
 use crate::identity::{Identity, IdentityError, Phase};
 use crate::name::{NodeAddress, NodeName};
@@ -20,7 +21,7 @@ use crate::wire::hello::{NodeId, random};
 use crate::wire::sender::Lane;
 
 /// The interval between rounds.
-const ROUND: Duration = Duration::from_millis(200);
+pub(super) const ROUND: Duration = Duration::from_millis(200);
 /// The default request timeout. A join uses [`JOIN`].
 const ASK: Duration = Duration::from_secs(2);
 /// Timeout for a plan, which the receiver syncs to its disk.
@@ -97,6 +98,21 @@ pub async fn is_forgotten(peers: &Peers, identity: &Identity, addresses: &[NodeA
     join_all(asked).await.into_iter().flatten().any(|is| is)
 }
 
+/// Asks the nodes at `addresses`, except `own`, for their state. Returns the answers that arrive.
+pub(super) async fn round(
+    peers: &Peers,
+    addresses: &[NodeAddress],
+    own: &NodeName,
+) -> BTreeMap<NodeName, Answer> {
+    let others = addresses.iter().filter(|address| address.name != *own);
+    let asked = others.map(|address| async move {
+        let (_, body) = peers.ask(address, kind::ASK, Vec::new(), ASK).await.ok()?;
+        let answer = message::decode_answer(&body).ok()?;
+        Some((address.name.clone(), answer))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
 /// Owns the persistent identity, and handles [`crate::wire::hello::Purpose::Founding`] connections.
 pub struct Bootstrap {
     initial: InitialMembers,
@@ -116,6 +132,17 @@ pub enum Bootstrapped {
     /// Initialise the metadata group with these members, record them as its first content, then
     /// run.
     Initialise(Identity, Vec<Member>),
+}
+
+/// Why a node cannot find its cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum BootstrapError {
+    /// The identity cannot be written, or the random source failed.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// This node has no cluster yet, and one of the initial members is outdated.
+    #[error(transparent)]
+    Outdated(#[from] OutdatedPeer),
 }
 
 impl Bootstrap {
@@ -241,22 +268,26 @@ impl Bootstrap {
     /// changes. Cancel safe.
     ///
     /// # Errors
-    /// The identity cannot be written, or the random source failed. Both are fatal.
+    /// See [`BootstrapError`]. Each is fatal.
     pub async fn found(
         self: &Arc<Self>,
         peers: &Peers,
         me: &NodeAddress,
         addresses: &[NodeAddress],
         waiting: impl Fn(&Waiting),
-    ) -> Result<Bootstrapped, IdentityError> {
+    ) -> Result<Bootstrapped, BootstrapError> {
         let mut last_reported: Option<Waiting> = None;
         let mut identities = self.identity.subscribe();
         loop {
             let before = identities.borrow_and_update().clone();
             let answers = match before.phase {
                 Phase::Member => BTreeMap::new(),
-                _ => self.round(peers, addresses, &before).await,
+                _ => round(peers, addresses, &before.name).await,
             };
+            if before.phase == Phase::Candidate && outdated::find(peers, &answers).is_some() {
+                outdated::check(peers, addresses, None).await?;
+                continue;
+            }
             let fresh = random().map_err(|source| IdentityError::Io {
                 action: "make",
                 path: self.dir.clone(),
@@ -324,23 +355,6 @@ impl Bootstrap {
             // A plan ends the wait.
             let _ = tokio::time::timeout(ROUND, identities.changed()).await;
         }
-    }
-
-    async fn round(
-        &self,
-        peers: &Peers,
-        addresses: &[NodeAddress],
-        identity: &Identity,
-    ) -> BTreeMap<NodeName, Answer> {
-        let others = addresses
-            .iter()
-            .filter(|address| address.name != identity.name);
-        let asked = others.map(|address| async move {
-            let (_, body) = peers.ask(address, kind::ASK, Vec::new(), ASK).await.ok()?;
-            let answer = message::decode_answer(&body).ok()?;
-            Some((address.name.clone(), answer))
-        });
-        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Asks a member to admit this node, and returns the reason if that fails. The caller holds

@@ -15,6 +15,7 @@
 //!
 //! - [`message`]: the encoding of requests and replies.
 //! - [`driver`]: runs the rounds over [`crate::peers`] and answers requests.
+//! - [`outdated`]: finds the nodes of releases beside which this build must not start.
 //! - [`standalone`]: standalone nodes, including members that lost their disk.
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use crate::wire::hello::{ClusterId, NodeId};
 
 pub mod driver;
 pub mod message;
+pub mod outdated;
 pub mod standalone;
 
 /// Maximum initial members, and maximum members in a reply.
@@ -137,6 +139,14 @@ impl Answer {
                 cluster: identity.cluster,
                 members: members.to_vec(),
             },
+        }
+    }
+
+    /// The cluster in which the node has an id.
+    fn cluster(&self) -> Option<ClusterId> {
+        match self {
+            Answer::Candidate { .. } => None,
+            Answer::Planned { cluster, .. } | Answer::Member { cluster, .. } => Some(*cluster),
         }
     }
 }

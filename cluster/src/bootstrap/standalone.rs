@@ -24,28 +24,6 @@ const ASK: Duration = Duration::from_secs(2);
 /// No list has this hash, so empty nodes do not bootstrap a cluster without those data.
 pub const WITH_DATA: [u8; 32] = *b"leveret: this node brings data\r\n";
 
-/// The reply to a request that a standalone node does not know. Version 0.1.0 sends the same text.
-pub const UNKNOWN_REQUEST: &str = "this node runs alone";
-
-/// Why a standalone node has refused [`kind::CONVERT`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ConvertRefusal {
-    /// The node's release does not know the request.
-    Unsupported,
-    /// The node cannot convert, for this reason.
-    Declined(String),
-}
-
-impl ConvertRefusal {
-    /// Parses the reply. A node of any release sends only a text.
-    pub fn parse(reason: String) -> ConvertRefusal {
-        match reason.as_str() {
-            UNKNOWN_REQUEST => ConvertRefusal::Unsupported,
-            _ => ConvertRefusal::Declined(reason),
-        }
-    }
-}
-
 /// Handles [`kind::CONVERT`] from the named node. An error is the reason for a refusal.
 pub type Convert = Box<dyn Fn(NodeName) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
@@ -135,7 +113,7 @@ impl Standalone {
                 self.last_notice.send_replace(Some(notice));
                 Ok(Vec::new())
             }
-            _ => Err(UNKNOWN_REQUEST.into()),
+            _ => Err("this node runs alone".into()),
         }
     }
 }

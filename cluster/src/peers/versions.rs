@@ -10,14 +10,12 @@ use parking_lot::Mutex;
 
 use super::{Entry, Inner, Link, Peers, kind};
 use crate::name::NodeName;
-use crate::version::{NEWEST, V1, Version, VersionRange};
+use crate::version::{NEWEST, OLDEST_SERVED, Version, VersionRange};
 use crate::wire::hello::{ClusterId, Hello, NodeId, Purpose};
 use crate::wire::sender::Lane;
 
 /// The longest build text that is kept, in characters.
 const BUILD_CHARS_MAX: usize = 64;
-/// The build of a peer that announces no range.
-const FIRST_BUILD: &str = "0.1.0";
 
 /// The release announced by a peer's most recent process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +39,7 @@ pub(super) struct Versions {
 impl Default for Versions {
     fn default() -> Versions {
         Versions {
-            data_version: AtomicU16::new(V1),
+            data_version: AtomicU16::new(OLDEST_SERVED),
             build: Mutex::default(),
             asked: Mutex::default(),
         }
@@ -83,12 +81,10 @@ impl Entry {
         match release.as_mut().filter(|known| known.boot == hello.boot) {
             Some(known) => known.versions.min = known.versions.min.max(versions.min),
             None => {
-                let is_first_release = versions == VersionRange::FIRST_RELEASE;
-                let build = if is_first_release { FIRST_BUILD } else { "" };
                 *release = Some(Release {
                     boot: hello.boot,
                     versions,
-                    build: build.to_owned(),
+                    build: String::new(),
                 });
             }
         }
@@ -167,7 +163,6 @@ mod tests {
     use super::*;
     use crate::name::NodeAddress;
     use crate::peers::{Handlers, Me, Peer, PeersConfig};
-    use crate::version::V2;
     use crate::wire::handshake;
     use crate::wire::hello::Cookie;
 
@@ -209,12 +204,15 @@ mod tests {
             },
         }]);
 
-        assert_eq!(connect(port, VersionRange::FIRST_RELEASE).await, Ok(()));
-        assert_eq!(peers.release(2).expect("recorded").build, "0.1.0");
-        peers.set_data_version(V2);
-        let refused = connect(port, VersionRange::FIRST_RELEASE).await;
-        let text = "requires version 2, and the newest version of n2@h is 1";
+        let up_to = |max| VersionRange { min: 1, max };
+        let refused = connect(port, up_to(8)).await;
+        let text = "requires version 9, and the newest version of n2@h is 8";
         assert!(refused.expect_err("too old").contains(text));
+        assert_eq!(connect(port, up_to(OLDEST_SERVED)).await, Ok(()));
+        peers.set_data_version(NEWEST);
+        let refused = connect(port, up_to(OLDEST_SERVED)).await;
+        let text = format!("requires version {NEWEST}, and the newest version of n2@h is 9");
+        assert!(refused.expect_err("too old").contains(&text));
 
         let later = |min| VersionRange {
             min,

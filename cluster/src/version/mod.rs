@@ -5,6 +5,8 @@
 //! connect if their ranges overlap. The *cluster version* is in the metadata, and says which
 //! features may be used.
 //!
+//! A node serves only at [`OLDEST_SERVED`] or later. Its start migrates older data to that version.
+//!
 //! An upgrade is finalized in three steps, each of which survives a crash:
 //!
 //! 1. One node sees that all members support a newer version ([`supported_by_all`]), and raises its
@@ -40,6 +42,8 @@ pub const V5: Version = 5;
 pub const V6: Version = 6;
 /// The version of release 0.4.0. `storage/FORMAT.md` lists what it adds.
 pub const V7: Version = 7;
+/// The oldest version at which a node serves: that of release 0.6.0.
+pub const OLDEST_SERVED: Version = 9;
 /// The newest version that this build supports.
 pub const NEWEST: Version = 10;
 
@@ -52,7 +56,7 @@ pub fn initial() -> Version {
 
 /// Lowers [`initial`] for this process, so that the simulation has an upgrade to finalize.
 pub fn set_initial(version: Version) {
-    INITIAL.store(version.min(NEWEST), Ordering::Relaxed);
+    INITIAL.store(version.clamp(OLDEST_SERVED, NEWEST), Ordering::Relaxed);
 }
 
 /// The versions that a node can use.
@@ -67,9 +71,9 @@ pub struct VersionRange {
 impl VersionRange {
     /// The range of release 0.1.0, which announces none.
     pub const FIRST_RELEASE: VersionRange = VersionRange { min: V1, max: V1 };
-    /// The range of this build, on data that was never finalized.
+    /// The range of this build until a finalize.
     pub const SUPPORTED: VersionRange = VersionRange {
-        min: V1,
+        min: OLDEST_SERVED,
         max: NEWEST,
     };
 

@@ -230,8 +230,6 @@ features! {
         AuditFile = 6,
         /// The node may announce itself as RabbitMQ 4.
         RabbitMq4Version = 6,
-        /// An `amqps` URI without options verifies its server.
-        VerifiedLinks = 6,
         /// The journal has a watermark file.
         Watermark = 6,
         /// A recovering node lists the groups whose last entries may be lost.

@@ -40,7 +40,7 @@ impl Connector<'_> {
         let first = attempt % uris.len().max(1);
         for uri in uris.iter().cycle().skip(first).take(uris.len()) {
             let connected = match link {
-                Some(link) => Client::connect_amqp10(&self.verified(uri), self.name, link).await,
+                Some(link) => Client::connect_amqp10(uri, self.name, link).await,
                 None => self.connect(uri).await,
             };
             match connected {
@@ -51,22 +51,13 @@ impl Connector<'_> {
         Err(failure)
     }
 
-    /// The URI, with the host's default for whether its server is verified.
-    fn verified(&self, uri: &Uri) -> Uri {
-        let mut uri = uri.clone();
-        if let Some(tls) = uri.tls.as_mut().filter(|tls| tls.is_bare()) {
-            tls.verify = Some(self.host.verifies_bare_uris());
-        }
-        uri
-    }
-
     /// Connects to one URI.
     ///
     /// # Errors
     /// The broker is unreachable or refuses the connection.
     pub async fn connect(&self, uri: &Uri) -> Result<Client, Closed> {
         if uri.host.is_some() {
-            return Client::connect(&self.verified(uri), self.vhost, self.name).await;
+            return Client::connect(uri, self.vhost, self.name).await;
         }
         let vhost = uri.vhost.as_deref().unwrap_or(self.vhost);
         let credentials = uri

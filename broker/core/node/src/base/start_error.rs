@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use leveret_cluster::version::Version;
 use leveret_cluster::{GroupId, OpenError};
 use leveret_storage::RecoveryReport;
 use leveret_topology::Refusal;
@@ -12,6 +13,26 @@ pub enum StartError {
     /// The store cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The data are from an earlier release, and the disk is too full for their migration.
+    #[error(
+        "the data are at version {version}, and their migration needs {needed_mib} MiB of free \
+         disk space; the disk has {free_mib} MiB. Nothing was changed. Free some space, or start \
+         the previous release and consume messages"
+    )]
+    NoSpaceToMigrate {
+        /// The data version.
+        version: Version,
+        /// The free space that the migration needs.
+        needed_mib: u64,
+        /// The free space.
+        free_mib: u64,
+    },
+    /// A write of the migration has failed.
+    #[error(
+        "cannot migrate the data of an earlier release: {0}. No data are lost; correct the cause \
+         and start the node again"
+    )]
+    Migration(String),
     /// The initial metadata cannot be written.
     #[error("metadata: {0}")]
     Metadata(Refusal),
@@ -41,6 +62,8 @@ pub struct StartReport {
     pub fresh: bool,
     /// The node grows into a cluster, and has kept its non-durable queues and transient messages.
     pub keeps_transient: bool,
+    /// The version of the data, if they are from an earlier release and the start migrates them.
+    pub migrates_from: Option<Version>,
 }
 
 /// The error for a setting that stops the start.

@@ -3,14 +3,11 @@
 //! A *bare* URI is an `amqps` URI with neither `verify` nor `cacertfile`. Releases before 0.3.0 do
 //! not verify its server, and later ones do. The links that they stored keep running:
 //!
-//! - Below version 6 a bare URI is not verified. A new one is stored with `verify=verify_peer`,
-//!   which every release obeys.
-//! - The finalize to version 6 adds `EXEMPT` to each bare URI.
+//! - The migration of their data adds `EXEMPT` to each bare URI.
 //! - Setting a parameter again with the same URI leaves that URI as it is stored.
 
 use std::collections::BTreeSet;
 
-use leveret_bytes::{ClusterFeature, DataFeature};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::tls::TlsOptions;
 use leveret_topology::{SetParameter, Topology, keep_passwords};
@@ -21,6 +18,7 @@ use crate::Base;
 /// The query parameters that exempt an old link. Clients ignore the second, which tells the link
 /// from one whose operator chose `verify_none`.
 const EXEMPT: &str = "verify=verify_none&set_by=upgrade";
+/// The query parameter that releases 0.3.0 to 0.6.0 add to a new bare URI below version 6.
 const VERIFIED: &str = "verify=verify_peer";
 const COMPONENTS: [&str; 2] = ["shovel", "federation-upstream"];
 const URI_FIELDS: [&str; 3] = ["src-uri", "dest-uri", "uri"];
@@ -66,14 +64,15 @@ fn with(uri: &str, parameters: &str) -> String {
     }
 }
 
-/// The URI from before the finalize, if `uri` is exempt.
+/// The URI from before the migration, if `uri` is exempt.
 fn before_exemption(uri: &str) -> Option<String> {
     let (address, query) = uri.split_once('?')?;
     let rest = query.strip_prefix(EXEMPT)?.replacen('&', "?", 1);
     Some(format!("{address}{rest}"))
 }
 
-fn links(topology: &Topology) -> Vec<SetParameter> {
+/// The parameters of all shovels and upstreams.
+pub(crate) fn links(topology: &Topology) -> Vec<SetParameter> {
     let mut all = Vec::new();
     for vhost in topology.vhosts() {
         for component in COMPONENTS {
@@ -92,20 +91,14 @@ fn links(topology: &Topology) -> Vec<SetParameter> {
     all
 }
 
-/// The links that have a bare URI, with [`EXEMPT`] added to it.
-pub(crate) fn exempted(topology: &Topology) -> Vec<SetParameter> {
-    let mut all = links(topology);
-    all.retain_mut(|link| {
-        let stored = link.value.clone();
-        for uri in uris(&mut link.value).filter(|uri| is_bare(uri)) {
-            *uri = with(uri, EXEMPT);
-        }
-        link.value != stored
-    });
-    all
+/// Adds [`EXEMPT`] to the bare URIs in a link's value.
+pub(crate) fn exempt(value: &mut Value) {
+    for uri in uris(value).filter(|uri| is_bare(uri)) {
+        *uri = with(uri, EXEMPT);
+    }
 }
 
-/// [`keep_passwords`] for definitions that were exported before the finalize.
+/// [`keep_passwords`] for definitions that were exported before the migration.
 pub(crate) fn keep_exempt_passwords(value: &mut Value, stored: &Value) {
     let mut stored = stored.clone();
     for uri in uris(&mut stored) {
@@ -118,7 +111,6 @@ pub(crate) fn keep_exempt_passwords(value: &mut Value, stored: &Value) {
 
 /// The parameter as it is to be stored.
 pub(crate) fn completed(base: &Base, set: &SetParameter) -> SetParameter {
-    let is_finalized = ClusterFeature::StoredLinkExemptions.is_on(base);
     let topology = base.topology();
     let vhost = topology.vhost(&set.vhost);
     let stored = vhost.and_then(|vhost| vhost.parameter(&set.component, &set.name));
@@ -130,25 +122,17 @@ pub(crate) fn completed(base: &Base, set: &SetParameter) -> SetParameter {
         let (exempt, verified) = (with(uri, EXEMPT), with(uri, VERIFIED));
         if stored.contains(&exempt) {
             *uri = exempt;
-        } else if !is_finalized || stored.contains(&verified) {
+        } else if stored.contains(&verified) {
             *uri = verified;
         }
     }
     set
 }
 
-/// Whether this node's links verify the server of a bare URI. The data version decides, because it
-/// rises only after the exemptions are committed, and is set before a new member has any metadata.
-pub fn verifies_bare_uris(base: &Base) -> bool {
-    DataFeature::VerifiedLinks.is_on(base)
-}
-
 /// The links that do not verify a server only because an earlier release stored them.
 pub fn unverified(base: &Base) -> BTreeSet<UnverifiedLink> {
-    let verifies_bare = verifies_bare_uris(base);
-    let is_unverified = |uri: &mut String| match before_exemption(uri) {
-        Some(_) => tls_of(uri).is_some_and(|tls| tls.verify == Some(false)),
-        None => !verifies_bare && is_bare(uri),
+    let is_unverified = |uri: &mut String| {
+        before_exemption(uri).is_some() && tls_of(uri).is_some_and(|tls| tls.verify == Some(false))
     };
     let mut all = links(&base.topology());
     all.retain_mut(|link| uris(&mut link.value).any(is_unverified));

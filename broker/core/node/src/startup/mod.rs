@@ -1,5 +1,5 @@
-//! Node startup: opens the store, restores the metadata and the queues, and drops everything
-//! transient unless the node grows into a cluster.
+//! Node startup: opens the store, migrates the data of an earlier release, restores the metadata
+//! and the queues, and drops everything transient unless the node grows into a cluster.
 //!
 //! This folder may use every other.
 
@@ -14,11 +14,13 @@ pub(crate) mod unused;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_cluster::version::OLDEST_SERVED;
 use leveret_cluster::{OpenError, Recovered};
 use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk};
 use leveret_topology::{CloseConnection, Command};
 
+use crate::membership::upgrade::migration;
 use crate::{Node, StartError, StartReport};
 
 /// Opens the data directory and recovers a standalone node from it. Starts no task.
@@ -70,8 +72,18 @@ impl Node {
     ) -> Result<(Node, StartReport, Recovered), StartError> {
         let rules = crate::metadata::restrictions::Rules::new(&config)
             .map_err(crate::base::start_error::refused)?;
+        migration::check_space(&config, &*disk)?;
         let opened = open::open(config, memory_bytes, &disk, clustered)?;
         let node = Node::new(opened.base, opened.mode, rules, opened.groups, disk);
+        if let Some(version) = opened.report.migrates_from {
+            // A failure must not be followed by a checkpoint, which would have the new form.
+            let migrated = node.upgrade().migrate_store(version);
+            migrated.map_err(|error| StartError::Migration(error.to_string()))?;
+        } else if clustered {
+            // An empty member learns only from its cluster whether it may have a later version.
+            let raised = node.store().raise_data_version(OLDEST_SERVED);
+            raised.map_err(OpenError::from)?;
+        }
         if !clustered {
             node.messages().protect_job_numbers();
         }

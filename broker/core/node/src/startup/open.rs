@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::version::NEWEST;
+use leveret_cluster::version::{NEWEST, OLDEST_SERVED};
 use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
 use leveret_config::Config;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
@@ -205,12 +205,14 @@ pub(super) fn open(
     base.bodies.index().attach(&base.store);
     base.tracing.sync_firehose(&base.topology.read());
     base.call_views.follow(&base.topology.read());
+    let version = base.store.data_version();
     let report = StartReport {
         recovery: recovered.report.clone(),
         queues: base.topology().queues().count(),
         messages,
         fresh,
         keeps_transient,
+        migrates_from: (version < OLDEST_SERVED && !is_empty).then_some(version),
     };
     Ok(Opened {
         base,

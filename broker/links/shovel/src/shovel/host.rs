@@ -30,11 +30,6 @@ pub trait Host: Send + Sync + 'static {
     fn stream_end(&self, _id: u64) -> Result<Option<i64>, String> {
         Ok(None)
     }
-    /// Whether a server is verified if its URI has neither `verify` nor `cacertfile`. It is false
-    /// while such a URI can only be from a release that did not verify.
-    fn verifies_bare_uris(&self) -> bool {
-        true
-    }
     /// Whether every node can store the originals of AMQP 1.0 messages.
     fn stores_originals(&self) -> bool {
         false

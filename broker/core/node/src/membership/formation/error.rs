@@ -1,6 +1,7 @@
 //! The errors of joining and forming a cluster.
 
 use leveret_cluster::GroupId;
+use leveret_cluster::bootstrap::outdated::OutdatedPeer;
 use leveret_cluster::identity::IdentityError;
 use leveret_cluster::name::{BadName, NodeName};
 use leveret_cluster::peers::DialError;
@@ -52,8 +53,8 @@ pub enum JoinError {
     NoAddress,
     #[error("{0} restarted and is still standalone; its log says why. This node is unchanged")]
     StillStandalone(NodeName),
-    #[error("{0} is a standalone node of version 0.1.0, which cannot be joined. Upgrade it first")]
-    TargetTooOld(NodeName),
+    #[error("{0}. This node is unchanged")]
+    TargetOutdated(#[from] OutdatedPeer),
     #[error("{0} cannot become the first member of a cluster: {1}")]
     ConversionRefused(NodeName, String),
     #[error(

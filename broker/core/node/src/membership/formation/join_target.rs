@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use leveret_cluster::bootstrap::message::{self, kind};
-use leveret_cluster::bootstrap::standalone::ConvertRefusal;
+use leveret_cluster::bootstrap::outdated::OutdatedPeer;
 use leveret_cluster::bootstrap::{Answer, standalone};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{DialError, Handlers, Me, Peers, RequestError};
@@ -93,6 +93,7 @@ impl Contact {
         let name = &address.name;
         match answer {
             Answer::Member { members, .. } => {
+                self.check_release(name)?;
                 // Otherwise this node would disconnect its clients and wait for as long as the
                 // cluster lacks a majority.
                 match self.request(&address, kind::ADMITS).await {
@@ -107,10 +108,21 @@ impl Contact {
                 }
             }
             Answer::Candidate { incarnation, list } if list == standalone::nobody() => {
+                self.check_release(name)?;
                 self.was_standalone = true;
                 Err(self.request_conversion(&address, incarnation).await)
             }
             _ => Err(Failure::Final(JoinError::TargetWaits(name.clone()))),
+        }
+    }
+
+    /// Refuses an outdated target. One of 0.6.0 announces its data version only once it has
+    /// started, so the refusal is not final.
+    fn check_release(&self, name: &NodeName) -> Result<(), Failure> {
+        let versions = self.peers.versions_of(name);
+        match versions.and_then(|versions| OutdatedPeer::of(name, versions)) {
+            Some(outdated) => Err(Failure::Retry(outdated.into())),
+            None => Ok(()),
         }
     }
 
@@ -146,12 +158,7 @@ impl Contact {
         match self.request(address, kind::CONVERT).await {
             Ok(body) if body[..] == [1] => self.converting = Some(disk_id),
             Err(DialError::Request(RequestError::Failed(reason))) => {
-                return Failure::Final(match ConvertRefusal::parse(reason) {
-                    ConvertRefusal::Unsupported => JoinError::TargetTooOld(name.clone()),
-                    ConvertRefusal::Declined(why) => {
-                        JoinError::ConversionRefused(name.clone(), why)
-                    }
-                });
+                return Failure::Final(JoinError::ConversionRefused(name.clone(), reason));
             }
             // The target is starting, is checking its data, or has just restarted.
             Ok(_) | Err(_) => {}

@@ -8,7 +8,8 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::ticks::{next_beat, next_tick};
 use leveret_cluster::version::{
-    NEWEST, Version, VersionRange, required_data_version, stored_by_all, supported_by_all,
+    NEWEST, OLDEST_SERVED, Version, VersionRange, required_data_version, stored_by_all,
+    supported_by_all,
 };
 use leveret_cluster::wire::hello::ClusterId;
 use leveret_stats::NodeVersion;
@@ -20,9 +21,9 @@ use crate::replicas::mode::ClusterParts;
 use crate::{Upgrade, UpgradeError};
 
 /// Timeout for committing the cluster version.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay after a failed step.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long an initial member delays its first clients for the new cluster's version.
 const INITIAL_VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -116,8 +117,9 @@ impl Upgrade {
     ) -> Result<(), UpgradeError> {
         let required = self.required_data_version(&self.member_ranges());
         self.store_and_announce(peers, required).await?;
-        // Only the leader is certain to know all members.
-        if groups.metadata_leader().is_none() {
+        // Only the leader is certain to know all members. A migration commits its own version,
+        // after its marks.
+        if groups.metadata_leader().is_none() || self.base.cluster_version() < OLDEST_SERVED {
             return Ok(());
         }
         let version = stored_by_all(&self.member_ranges());
@@ -157,7 +159,8 @@ impl Upgrade {
     }
 
     /// Waits until a new cluster has committed the version that its creator chose. Gives up after a
-    /// few seconds, because an initial member may have failed.
+    /// few seconds, because an initial member may have failed: the cluster then serves at
+    /// [`OLDEST_SERVED`] until that member is back.
     pub(crate) async fn await_initial_version(&self) {
         let deadline = tokio::time::Instant::now() + INITIAL_VERSION_TIMEOUT;
         while self.required_data_version(&self.member_ranges()) > self.base.cluster_version()

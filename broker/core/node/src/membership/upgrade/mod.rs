@@ -2,24 +2,21 @@
 //!
 //! `leveret_cluster::version` has the rules. A standalone node's cluster version is its data
 //! version. A cluster member takes it from the metadata, and `member` carries a finalize through.
+//! `migration` brings the data of earlier releases to the oldest version at which a node serves.
 
 mod member;
-mod upstreams;
+pub(crate) mod migration;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_bytes::{ClusterFeature, DataFeature};
-use leveret_cluster::version::{NEWEST, Version, VersionRange, supported_by_all};
+use leveret_cluster::version::{NEWEST, OLDEST_SERVED, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
 use leveret_storage::checkpoint::CheckpointError;
-use leveret_topology::{Command, Refusal, SetParameter};
+use leveret_topology::Refusal;
 
-use crate::metadata::link_tls;
 use crate::replicas::mode::Mode;
 use crate::{Base, MetadataLog};
-
-pub use upstreams::NEEDS_REVIEW;
 
 /// How long a finalize waits for all members to store the new version.
 const FINALIZE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,8 +101,6 @@ pub enum UpgradeError {
     #[error(transparent)]
     Store(#[from] CheckpointError),
     #[error(transparent)]
-    NoMajority(#[from] crate::NoMajority),
-    #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }
 
@@ -138,7 +133,7 @@ impl Upgrade {
         }
         let mut report = report(self.base.cluster_version(), nodes);
         // Until a member has caught up, its metadata may lack the nodes that run an older build.
-        if report.finalize_due && !was_ready {
+        if !was_ready && (report.finalize_due || report.cluster_version < OLDEST_SERVED) {
             report.finalize_due = false;
             report.upgrade_status = format!(
                 "The upgrade cannot be finalized yet: {} has not finished starting",
@@ -164,18 +159,6 @@ impl Upgrade {
             return Err(UpgradeError::NotDue(report.upgrade_status));
         }
         let target = finalize_target(&report.nodes);
-        if !ClusterFeature::Federation.is_in(report.cluster_version)
-            && ClusterFeature::Federation.is_in(target)
-        {
-            self.mark_unchecked_upstreams()?;
-        }
-        if !link_tls::verifies_bare_uris(&self.base) && DataFeature::VerifiedLinks.is_in(target) {
-            self.metadata.await_current_metadata()?;
-            let links = link_tls::exempted(&self.base.topology());
-            links
-                .into_iter()
-                .try_for_each(|set| self.set_durably(set))?;
-        }
         self.raise_data_version(target)?;
         self.metadata.record_standalone_version()?;
         let deadline = leveret_host::now() + FINALIZE_TIMEOUT;
@@ -192,15 +175,6 @@ impl Upgrade {
             leveret_host::thread::sleep(POLL_INTERVAL);
         }
         Ok(target)
-    }
-
-    /// Sets a parameter and waits until that is durable. Blocks.
-    fn set_durably(&self, set: SetParameter) -> Result<(), UpgradeError> {
-        let proposed = self.metadata.submit_and_wait(&Command::SetParameter(set));
-        if let (_, Some(location)) = proposed? {
-            self.base.store.journal().wait_durable(location)?;
-        }
-        Ok(())
     }
 
     fn own_version(&self) -> NodeVersion {
@@ -230,9 +204,6 @@ impl Upgrade {
 
 #[cfg(test)]
 mod tests {
-    use leveret_cluster::version::{V1, V2};
-    use leveret_config::Config;
-
     use super::*;
 
     fn node(name: &str, running: bool, (min, max): (Version, Version)) -> NodeVersion {
@@ -247,11 +218,11 @@ mod tests {
 
     #[test]
     fn finalize_is_due_only_while_all_nodes_run_the_new_build() {
-        let with = |other| report(V1, vec![node("a", true, (1, NEWEST)), other]);
-        assert!(with(node("b", true, (1, NEWEST))).finalize_due);
+        let with = |other| report(9, vec![node("a", true, (9, NEWEST)), other]);
+        assert!(with(node("b", true, (9, NEWEST))).finalize_due);
         for (other, status) in [
-            (node("b", true, (1, 1)), "yet: b has build 0.1.0"),
-            (node("b", false, (1, NEWEST)), "yet: b is not running"),
+            (node("b", true, (9, 9)), "yet: b has build 0.9.0"),
+            (node("b", false, (9, NEWEST)), "yet: b is not running"),
             (
                 node("b", false, (NEWEST, NEWEST)),
                 "no node can be rolled back",
@@ -262,31 +233,5 @@ mod tests {
             assert!(report.upgrade_status.contains(status), "{report:?}");
         }
         assert!(!report(NEWEST, vec![node("a", true, (NEWEST, NEWEST))]).finalize_due);
-    }
-
-    #[test]
-    fn existing_standalone_data_keeps_its_version_until_finalized() {
-        let dir = tempfile::tempdir().unwrap();
-        let start = || {
-            let mut config = Config::default();
-            config.node.data_dir = dir.path().to_owned();
-            crate::startup::start_test_node(
-                config,
-                std::sync::Arc::new(leveret_storage::disk::RealDisk),
-            )
-            .unwrap()
-            .0
-        };
-        assert_eq!(start().base().cluster_version(), NEWEST);
-        // Without this file the directory is as release 0.1.0 writes it.
-        std::fs::remove_file(dir.path().join("checkpoints/group-4294967295.checkpoint")).unwrap();
-
-        let node = start();
-        let refusal = node.base().require_version(V2, "a feature").unwrap_err();
-        assert!(refusal.text.contains("leveret ctl finalize_upgrade"));
-        assert!(node.upgrade().version_report().finalize_due);
-        assert_eq!(node.upgrade().finalize_upgrade().unwrap(), NEWEST);
-        drop(node);
-        assert_eq!(start().base().require_version(V2, "a feature"), Ok(()));
     }
 }

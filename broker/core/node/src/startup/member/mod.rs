@@ -18,6 +18,7 @@ use futures_util::future::{BoxFuture, TryFutureExt};
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::version::OLDEST_SERVED;
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, OpenError, Recovered};
 use leveret_config::Config;
@@ -74,6 +75,8 @@ pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
 pub struct Member {
     node: Arc<Node>,
     fresh: bool,
+    /// This start has raised the data version of an earlier release.
+    has_old_data: bool,
     recovered: Recovered,
     configured: Vec<NodeAddress>,
     join_targets: Vec<NodeAddress>,
@@ -134,6 +137,7 @@ impl Member {
         let member = Member {
             node,
             fresh: report.fresh,
+            has_old_data: report.migrates_from.is_some(),
             recovered,
             configured,
             join_targets,
@@ -167,6 +171,7 @@ impl Member {
         let Member {
             node,
             fresh,
+            has_old_data,
             mut recovered,
             configured,
             join_targets,
@@ -260,6 +265,11 @@ impl Member {
 
         announce_and_catch_up(&node, &identity, &own, &known).await?;
         restart_if_epoch_is_stale(&node, cluster.raft_groups())?;
+        let has_old_metadata =
+            identity.phase == Phase::Member && node.base.cluster_version() < OLDEST_SERVED;
+        node.upgrade()
+            .migrate_metadata(cluster.raft_groups(), has_old_data || has_old_metadata)
+            .await;
         if is_forced {
             cluster
                 .membership()

@@ -144,8 +144,8 @@ pub(super) fn check(
     if !DataFeature::PeerRepair.is_in(version::read(&**disk, data_dir)?) {
         writeln!(
             out,
-            "This node is a member of a cluster whose upgrade is not finalized, so the other nodes \
-             cannot repair it. If it does not start, replace it."
+            "This node is a member of a cluster, and its data are too old for the other nodes to \
+             repair. If it does not start, replace it."
         )?;
         return Ok(Verdict::Damaged);
     }

@@ -1,0 +1,141 @@
+use std::path::Path;
+use std::sync::Arc;
+
+use leveret_cluster::version::{NEWEST, V1};
+use leveret_storage::disk::sim::{Fault, SimDisk};
+use serde_json::json;
+
+use super::*;
+use crate::Node;
+
+const DATA_DIR: &str = "data";
+const SEGMENT_BYTES: u64 = 16 << 10;
+const EXEMPT_URI: &str = "amqps://far?verify=verify_none&set_by=upgrade";
+
+fn start(disk: &SimDisk) -> Result<Node, StartError> {
+    let mut config = Config::default();
+    config.node.data_dir = DATA_DIR.into();
+    config.journal.segment_size_bytes = SEGMENT_BYTES;
+    let started = crate::startup::start_test_node(config, Arc::new(disk.clone()));
+    started.map(|(node, _)| node)
+}
+
+/// A standalone node's data at `version`, with an upstream that needs both marks.
+fn old_disk(version: Version) -> SimDisk {
+    let disk = SimDisk::new();
+    let node = start(&disk).expect("no fault");
+    let set = Command::SetParameter(SetParameter {
+        vhost: "/".into(),
+        component: UPSTREAM.into(),
+        name: "up".into(),
+        value: json!({"uri": ["amqp:///other", "amqps://far"]}),
+    });
+    node.metadata().submit_local(&set).expect("no fault");
+    node.storage().checkpoint_and_close_store();
+    drop(node);
+    let data_dir = Path::new(DATA_DIR);
+    let version_file = "checkpoints/group-4294967295.checkpoint";
+    disk.remove(&data_dir.join(version_file)).expect("a file");
+    version::write(&disk, data_dir, version).expect("no fault");
+    disk.copy()
+}
+
+fn upstream(node: &Node) -> Value {
+    let mut links = link_tls::links(&node.topology());
+    links.pop().expect("an upstream").value
+}
+
+#[test]
+fn only_a_foreign_virtual_host_without_a_login_needs_a_review() {
+    let needs_review = |uri: Value| enters_other_vhost(&uri, "own");
+    assert!(needs_review(json!("amqp:///other")));
+    assert!(needs_review(json!(["amqp://host", "AMQPS:///%2F"])));
+    for uri in [
+        "amqp://",
+        "amqp:///own",
+        "amqp://u:p@/other",
+        "amqp://host/other",
+    ] {
+        assert!(!needs_review(json!(uri)), "{uri}");
+    }
+}
+
+#[test]
+fn link_gets_only_the_marks_that_its_version_lacks() {
+    for (version, needs_review, uri) in [
+        (4, true, EXEMPT_URI),
+        (5, false, EXEMPT_URI),
+        (6, false, "amqps://far"),
+    ] {
+        let value = upstream(&start(&old_disk(version)).expect("no fault"));
+        assert_eq!(value.get(NEEDS_REVIEW).is_some(), needs_review, "{version}");
+        assert_eq!(value["uri"][1], uri, "{version}");
+    }
+}
+
+#[test]
+fn migration_leaves_the_finalize_to_the_operator() {
+    let disk = old_disk(V1);
+    let node = start(&disk).expect("no fault");
+    assert_eq!(node.base().cluster_version(), OLDEST_SERVED);
+    let refusal = node.base().require_version(NEWEST, "a feature");
+    assert!(refusal.unwrap_err().text.contains("finalize_upgrade"));
+    assert!(node.upgrade().version_report().finalize_due);
+    assert_eq!(node.upgrade().finalize_upgrade().unwrap(), NEWEST);
+    drop(node);
+    let node = start(&disk).expect("no fault");
+    assert_eq!(node.base().cluster_version(), NEWEST);
+}
+
+#[test]
+fn crash_at_every_disk_operation_loses_no_mark() {
+    let old = old_disk(V1);
+    let marked = json!({"uri": ["amqp:///other", EXEMPT_URI], "needs-review": true});
+    // How many crashes have left the old version, and how many the new one.
+    let mut outcomes = [0; 2];
+    for cut in 1.. {
+        let mut is_complete = true;
+        for is_kill in [false, true] {
+            let disk = old.copy();
+            disk.fail(cut, Fault::PowerCut);
+            drop(start(&disk));
+            is_complete &= !disk.power_is_cut();
+            if is_kill {
+                // The next start acts on what is not durable, and then loses power itself.
+                disk.kill();
+                disk.fail(1 + cut % 24, Fault::PowerCut);
+                drop(start(&disk));
+            }
+            disk.crash(cut);
+            let found = version::read(&disk, Path::new(DATA_DIR)).expect("intact");
+            outcomes[usize::from(found == OLDEST_SERVED)] += 1;
+            let node = start(&disk).expect("a whole store");
+            assert_eq!(node.store().data_version(), OLDEST_SERVED, "cut {cut}");
+            assert_eq!(upstream(&node), marked, "cut {cut}");
+        }
+        if is_complete {
+            break;
+        }
+    }
+    assert!(outcomes.iter().all(|count| *count > 0), "{outcomes:?}");
+}
+
+#[test]
+fn full_disk_is_refused_before_any_change() {
+    let disk = old_disk(V1);
+    let files = || {
+        let paths = disk.paths().into_iter();
+        Vec::from_iter(paths.map(|path| (disk.content(&path), path)))
+    };
+    let before = files();
+    disk.set_capacity(SEGMENT_BYTES);
+    let refused = start(&disk).map(drop).unwrap_err();
+    assert!(
+        matches!(refused, StartError::NoSpaceToMigrate { version: V1, .. }),
+        "{refused}"
+    );
+    assert!(files() == before);
+    disk.set_capacity(1 << 30);
+    let node = start(&disk).expect("enough space");
+    assert_eq!(node.store().data_version(), OLDEST_SERVED);
+}
