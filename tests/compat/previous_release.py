@@ -51,3 +51,5 @@ RELEASES = (
     Release("0.5.0", "0ec00282", 8, "LEVERET_TEST_BINARY_0_5_0"),
     Release("0.6.0", "048ddac6", 9, "LEVERET_TEST_BINARY_0_6_0"),
 )
+# The release from which a rolling upgrade starts.
+PREVIOUS = RELEASES[-1]

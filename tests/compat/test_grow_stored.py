@@ -1,6 +1,7 @@
-"""A standalone node's data folder of each release grows into a cluster, and keeps its version."""
+"""A standalone node's data folder of each release is migrated and grows into a cluster, which is not finalized."""
 
 import pytest
+from data_files import OLDEST_SERVED
 from harness.cluster import equal_mirrors, wait_for_voters
 from stored_data import BOOT_ID, Nodes
 from test_stored_data import check_definitions, check_logins, check_messages, unpack  # noqa: F401 (a fixture)
@@ -18,7 +19,7 @@ def test_stored_standalone_node_becomes_a_cluster(unpack, pytestconfig, tmp_path
         wait_for_voters(nodes.nodes[0], 3)
         assert equal_mirrors(nodes.nodes)
         for api in nodes.apis:
-            api.eventually("/cluster-version", lambda versions: versions["cluster_version"] == version)
+            api.eventually("/cluster-version", lambda versions: versions["cluster_version"] == OLDEST_SERVED)
         check_definitions(nodes, expected)
         check_logins(nodes, expected)
         check_messages(nodes.connect(2).channel(), expected)

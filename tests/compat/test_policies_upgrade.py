@@ -9,7 +9,7 @@ pytestmark = pytest.mark.leveret_only
 
 @pytest.mark.parametrize("data", ["standalone-stopped", "cluster-stopped"])
 def test_finalize_gives_the_target_but_not_the_limits(unpack, data):  # noqa: F811
-    nodes, _ = unpack("v8-0.5.0", data, False)
+    nodes, _ = unpack("v9-0.6.0", data, False)
     nodes.start()
     api, target = nodes.apis[0], {"dead-letter-exchange": "amq.fanout", "delivery-limit": 1}
     for queue, definitions in ("targeted", [target | {"max-length": 1}]), ("limited", [{"max-length": 1}, {"max-length": 1, "delivery-limit": 1}]):

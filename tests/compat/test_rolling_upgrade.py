@@ -1,18 +1,16 @@
-"""Upgrades and rollbacks between the binaries of earlier releases and the one under test. Collected only with `--long`, or
-if a variable of `previous_release.py` names such a binary."""
+"""Upgrades and rollbacks between the binary of the previous release and the one under test. Collected only with `--long`,
+or if the variable of `previous_release.py` names that binary."""
 
 import contextlib
-import hashlib
-import subprocess
 import sys
 import threading
 import time
 from types import SimpleNamespace
 
-import below_version_5
 import pika
 import pytest
 import upgrade_steps
+from data_files import NEWEST, contents
 from harness.benchmark import report_figure
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status, wait_for_voters, wipe
 from harness.history import Confirm, Send
@@ -21,7 +19,7 @@ from harness.options import address
 from harness.paths import TESTS
 from harness.quiet import assert_quiet
 from harness.servers import Leveret, StartFailed, free_port
-from previous_release import RELEASES
+from previous_release import PREVIOUS
 from wire import Wire
 
 sys.path += [str(TESTS / "partition"), str(TESTS / "interop")]
@@ -33,19 +31,12 @@ pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
 PAUSE_MAX_S = 1
 DEADLINE_S = 90
-NEWEST = 10
-REFUSED_DATA = f"format {NEWEST}, this version of leveret reads format 1|the data is at version {NEWEST}, and"
-EVERY_RELEASE = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
+REFUSED_DATA = f"the data is at version {NEWEST}, and"
 
 
 @pytest.fixture
-def release():
-    return RELEASES[0]
-
-
-@pytest.fixture
-def old(release):
-    return str(release.binary())
+def old():
+    return str(PREVIOUS.binary())
 
 
 @pytest.fixture
@@ -73,11 +64,6 @@ def until(holds, what):
         time.sleep(0.05)
 
 
-def contents(node):
-    files = (file for file in node.data_dir.rglob("*") if file.is_file())
-    return {file: hashlib.sha256(file.read_bytes()).digest() for file in files}
-
-
 def check_refuses_its_data(node, old):
     """The previous release exits with both versions, and changes no file."""
     before, node.binary = contents(node), old
@@ -86,10 +72,10 @@ def check_refuses_its_data(node, old):
     assert contents(node) == before
 
 
-def await_upgraded(cluster, release):
+def await_upgraded(cluster):
     """Waits until the first node sees this build on all nodes, and checks whether it asks for a finalize."""
-    first, is_due = cluster.nodes[0], release.version < NEWEST
-    until(lambda: release.name not in builds_of(first), "all nodes report the new build")
+    first, is_due = cluster.nodes[0], PREVIOUS.version < NEWEST
+    until(lambda: PREVIOUS.name not in builds_of(first), "all nodes report the new build")
     cluster.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"] == is_due)
     assert f"\nleveret_finalize_due {is_due:d}\n" in cluster.metrics[0].send("GET", "/metrics").body.decode()
 
@@ -179,8 +165,7 @@ def step(trial, calls, pauses, name, victim=None):
     pauses.append((name, longest))
 
 
-@EVERY_RELEASE
-def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, tmp_path, closing, capsys):
+def test_cluster_goes_up_back_up_and_is_finalized_under_load(old, new, tmp_path, closing, capsys):
     cluster = closing(Three(old, tmp_path)).start()
     nodes = cluster.nodes
     calls, pauses = Calls(cluster, tmp_path), []
@@ -195,9 +180,9 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
         calls.await_progress()
         replace("upgrade", 0, new)
         builds = builds_of(nodes[0])
-        assert builds[0] != release.name and builds[1:] == [release.name] * 2
-        if release.version < NEWEST:
-            assert f"{name_of(nodes[1])} has build {release.name}" in ctl(nodes[0], "finalize_upgrade", code=69)
+        assert builds[0] != PREVIOUS.name and builds[1:] == [PREVIOUS.name] * 2
+        if PREVIOUS.version < NEWEST:
+            assert f"{name_of(nodes[1])} has build {PREVIOUS.name}" in ctl(nodes[0], "finalize_upgrade", code=69)
         ctl(nodes[0], "enable_feature_flag", "all")
         # Statistics and commands cross between the releases in both directions.
         for at in (0, 1):
@@ -206,7 +191,7 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
             ctl(nodes[at], "list_connections")
         replace("upgrade", 1, new)
         replace("upgrade", 2, new)
-        await_upgraded(cluster, release)
+        await_upgraded(cluster)
 
         for at in (2, 1, 0):
             replace("rollback", at, old)
@@ -222,13 +207,13 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
             nodes[1].start()
         replace("second upgrade", 2, new)
 
-        await_upgraded(cluster, release)
-        assert status(nodes[0])["cluster_version"] == release.version
+        await_upgraded(cluster)
+        assert status(nodes[0])["cluster_version"] == PREVIOUS.version
         with step(trial, calls, pauses, "finalize"):
             upgrade_steps.run(nodes[0], upgrade_steps.FINALIZE)
         assert [status(node)["cluster_version"] for node in nodes] == [NEWEST] * 3
 
-        if release.version < NEWEST:
+        if PREVIOUS.version < NEWEST:
             with step(trial, calls, pauses, "refused rollback of node 3", 2):
                 assert nodes[2].stop() == 0
                 check_refuses_its_data(nodes[2], old)
@@ -245,8 +230,7 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
     report_figure("longest confirm", max(pause for _, pause in pauses), PAUSE_MAX_S)
 
 
-@EVERY_RELEASE
-def test_standalone_node_goes_back_until_it_is_finalized(release, old, new, tmp_path, closing):
+def test_standalone_node_goes_back_until_it_is_finalized(old, new, tmp_path, closing):
     node = closing(Leveret(old, tmp_path / "node")).start()
     for number, binary in enumerate((new, old, new)):
         channel = Wire.opened(address(node)).channel()
@@ -257,20 +241,19 @@ def test_standalone_node_goes_back_until_it_is_finalized(release, old, new, tmp_
         restart_with(node, binary)
     ctl(node, "enable_feature_flag", "all")
     node.kill()
-    if release.version < NEWEST:
+    if PREVIOUS.version < NEWEST:
         check_refuses_its_data(node, old)
-    node.binary = new if release.version < NEWEST else old
+    node.binary = new if PREVIOUS.version < NEWEST else old
     channel = Wire.opened(address(node.start())).channel()
     assert [channel.get("q").body for _ in range(3)] == [b"0", b"1", b"2"]
 
 
 @pytest.mark.parametrize("old_at", [0, 2], ids=["old-creator", "new-creator"])
-@EVERY_RELEASE
-def test_cluster_of_mixed_initial_members_stays_at_the_older_version(release, old, new, tmp_path, closing, old_at):
+def test_cluster_of_mixed_initial_members_stays_at_the_older_version(old, new, tmp_path, closing, old_at):
     cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1}))
     cluster.nodes[old_at].binary = old
     cluster.start()
-    assert status(cluster.nodes[1])["cluster_version"] == release.version
+    assert status(cluster.nodes[1])["cluster_version"] == PREVIOUS.version
     for node in cluster.nodes:
         upgrade_steps.replace_binary(node, old)
     assert equal_mirrors(cluster.nodes)
@@ -281,17 +264,22 @@ def test_doctor_works_beside_the_previous_release(old, new, tmp_path, closing):
     asked, _, previous = cluster.nodes
     previous.binary = old
     cluster.start()
-    gap = f"Not checked: disk latency, certificates and guest access on {name_of(previous)}."
-    until(lambda: gap in ctl(asked, "doctor", code=None), "doctor names the node of the previous release")
     assert "finalize_upgrade" not in ctl(asked, "doctor", code=None)
     ctl(previous, "set_vm_memory_high_watermark", "0")
     until(lambda: f"{name_of(previous)} is low on memory" in ctl(asked, "doctor", code=None), "doctor finds the alarm")
     restart_with(previous, new)
     until(lambda: "$ leveret ctl finalize_upgrade" in ctl(asked, "doctor", code=None), "doctor asks to finalize")
-    assert gap not in ctl(asked, "doctor", code=None)
 
 
-@pytest.mark.parametrize("release", RELEASES[4:], ids=lambda release: release.name)
+def test_api_shows_the_release_of_each_node(old, new, tmp_path, closing):
+    cluster = closing(Three(new, tmp_path))
+    cluster.nodes[2].binary = old
+    cluster.start()
+    own = cluster.apis[0].get("/overview").json["product_version"]
+    nodes = cluster.apis[0].eventually("/nodes", lambda found: [node["running"] for node in found] == [True] * 3)
+    assert [node["applications"][0]["version"] for node in nodes] == [own, own, PREVIOUS.name]
+
+
 def test_queues_move_and_policies_are_previewed_beside_the_previous_release(old, new, tmp_path, closing):
     cluster = closing(Cluster(new, tmp_path))
     asked, _, previous = cluster.nodes
@@ -323,8 +311,7 @@ def test_queues_move_and_policies_are_previewed_beside_the_previous_release(old,
             assert [channel.basic_get(queue, auto_ack=True)[2] for _ in range(len(sent) + 1)] == [*sent, None]
 
 
-@EVERY_RELEASE
-def test_doctor_and_alerts_are_quiet_after_an_upgrade(release, old, new, tmp_path, closing):
+def test_doctor_and_alerts_are_quiet_after_an_upgrade(old, new, tmp_path, closing):
     cluster = closing(Three(old, tmp_path))
     first = cluster.start().nodes[0]
     with cluster.managed(0).connect() as connection:
@@ -335,15 +322,14 @@ def test_doctor_and_alerts_are_quiet_after_an_upgrade(release, old, new, tmp_pat
             channel.basic_publish("", queue, b"x", pika.BasicProperties(delivery_mode=2))
     for node in cluster.nodes:
         upgrade_steps.replace_binary(node, new)
-    await_upgraded(cluster, release)
+    await_upgraded(cluster)
     upgrade_steps.run(first, upgrade_steps.FINALIZE)
     with cluster.managed(1).connect() as connection:
         assert [connection.channel().basic_get(queue, auto_ack=True)[2] for queue in ("durable", "transient")] == [b"x", b"x"]
     assert_quiet(map(cluster.managed, range(3)))
 
 
-@EVERY_RELEASE
-def test_new_node_that_joins_an_old_cluster_can_go_back(release, old, new, tmp_path, closing):
+def test_new_node_that_joins_an_old_cluster_can_go_back(old, new, tmp_path, closing):
     cluster = closing(Cluster(old, tmp_path, **{"cluster.queue_groups": 1})).start()
     first = cluster.nodes[0]
     joiner = cluster.add(alone=True)
@@ -354,7 +340,7 @@ def test_new_node_that_joins_an_old_cluster_can_go_back(release, old, new, tmp_p
     ctl(joiner, "start_app")
     wait_for_voters(first, 4)
     joiner.wait_serving()
-    assert status(joiner)["cluster_version"] == release.version
+    assert status(joiner)["cluster_version"] == PREVIOUS.version
     restart_with(joiner, old)
     assert equal_mirrors(cluster.nodes)
 
@@ -368,32 +354,21 @@ def test_listed_standalone_node_does_not_raise_the_version_of_a_joiner(old, new,
     standalone.binary = joiner.binary = new
     standalone.start()
     joiner.start()
-    assert status(joiner)["versions"][name_of(joiner)]["data_version"] == 1
+    assert status(joiner)["versions"][name_of(joiner)]["data_version"] == PREVIOUS.version
 
 
-def test_finalized_cluster_refuses_the_previous_release(release, old, new, tmp_path, closing):
+def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, closing):
     cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1})).start()
-    first, _, third = cluster.nodes
+    first = cluster.nodes[0]
     until(lambda: status(first)["cluster_version"] == NEWEST, "the version is committed")
 
-    def check_refused(node):
-        node.binary = old
-        node.start(wait=False)
-        refusal = f"the cluster requires version {NEWEST}, and the newest version of {name_of(node)} is {release.version}"
-        until(lambda: refusal in node.log(), "the node is refused")
-        node.kill()
-
     joiner = cluster.add()
-    check_refused(joiner)
+    joiner.binary = old
+    joiner.start(wait=False)
+    refusal = f"the cluster requires version {NEWEST}, and the newest version of {name_of(joiner)} is {PREVIOUS.version}"
+    until(lambda: refusal in joiner.log(), "the node is refused")
+    joiner.kill()
     assert len(status(first)["disk_nodes"]) == 3
-
-    # A member that was rolled back just before it learned of a finalize has no version file.
-    third.stop()
-    (third.data_dir / "checkpoints" / "group-4294967295.checkpoint").unlink()
-    check_refused(third)
-    assert name_of(third) not in status(first)["running_nodes"]
-    third.binary = new
-    third.start()
 
     wipe(joiner)
     joiner.binary = new
@@ -402,78 +377,3 @@ def test_finalized_cluster_refuses_the_previous_release(release, old, new, tmp_p
     assert equal_mirrors(cluster.nodes)
     joiner.stop()
     check_refuses_its_data(joiner, old)
-
-
-def test_backup_works_before_the_finalize_and_restore_only_after(old, new, closing, tmp_path):
-    cluster = closing(Cluster(old, tmp_path / "cluster")).start()
-    node, file = cluster.nodes[0], tmp_path / "backup"
-
-    def run(through, verb):
-        words = [new, verb, str(file), "--data-dir", str(through.data_dir)]
-        return subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S, check=False).stderr
-
-    with pika.BlockingConnection(pika.URLParameters(node.url())) as connection:
-        channel = connection.channel()
-        channel.confirm_delivery()
-        for number in range(12):
-            channel.queue_declare(f"queue-{number}", durable=number % 2 == 0)
-            channel.basic_publish("", f"queue-{number}", b"body")
-    assert "Use an upgraded node" in run(node, "backup")
-    restart_with(node, new)
-    assert "Backed up 12 messages" in run(node, "backup")
-    assert "finalize_upgrade" in run(node, "restore")
-    assert equal_mirrors(cluster.nodes) > 0
-    assert "Restored 12 messages" in run(closing(Leveret(new, tmp_path / "fresh")).start(), "restore")
-
-
-def test_pcre_pattern_waits_for_the_finalize(old, new, tmp_path, closing):
-    cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1}))
-    previous, current, _ = cluster.nodes
-    previous.binary = old
-    cluster.start()
-    set_policy = ("set_policy", "p", r"^[\w-.]+$", '{"max-length": 1}')
-    # The previous release proposes the pattern unchecked, so every replica has to refuse it.
-    assert "is invalid" in ctl(previous, *set_policy, code=None)
-    assert "finalize_upgrade" in ctl(current, *set_policy, code=None)
-    assert not any("max-length" in ctl(node, "list_policies") for node in cluster.nodes)
-    assert equal_mirrors(cluster.nodes)
-    upgrade_steps.replace_binary(previous, new)
-    until(lambda: "finalize_upgrade" in ctl(current, "cluster_status"), "a finalize is due")
-    upgrade_steps.run(current, upgrade_steps.FINALIZE)
-    ctl(current, *set_policy)
-    assert "max-length" in ctl(previous, "list_policies")
-
-
-def test_arguments_of_version_5_leave_a_standalone_node_able_to_go_back(old, new, tmp_path, closing):
-    node = closing(Leveret(old, tmp_path / "node")).start()
-    # After a kill the previous release reads the journal, and after a stop the checkpoints.
-    for end, binary in ((node.stop, new), (node.kill, old), (node.stop, new), (node.stop, old), (node.stop, new)):
-        below_version_5.check_ignored(node)
-        below_version_5.check_refused(node)
-        end()
-        node.binary = binary
-        node.start()
-    ctl(node, "finalize_upgrade")
-    below_version_5.check_finalized(node, below_version_5.confirming(node))
-
-
-def test_arguments_of_version_5_do_nothing_beside_the_previous_release(old, new, tmp_path, closing):
-    cluster = closing(Cluster(old, tmp_path)).start()
-    nodes = cluster.nodes
-    below_version_5.check_ignored(nodes[0])
-    for node in nodes[1:]:
-        upgrade_steps.replace_binary(node, new)
-    # The previous release proposes an exchange or a policy unchecked, so every replica has to refuse it.
-    for node in nodes[:2]:
-        below_version_5.check_ignored(node)
-        below_version_5.check_refused(node)
-    assert equal_mirrors(nodes)
-    upgrade_steps.replace_binary(nodes[1], old)
-    below_version_5.check_ignored(nodes[1])
-    assert equal_mirrors(nodes)
-    for node in nodes[:2]:
-        upgrade_steps.replace_binary(node, new)
-    until(lambda: status(nodes[0])["finalize_due"], "a finalize is due")
-    upgrade_steps.run(nodes[0], upgrade_steps.FINALIZE)
-    below_version_5.check_finalized(nodes[0], below_version_5.confirming(nodes[0]))
-    assert equal_mirrors(nodes)

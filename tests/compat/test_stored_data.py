@@ -1,4 +1,5 @@
-"""Data folders that a release wrote open whole, and the nodes go on working with them.
+"""Data folders that a release wrote open whole, and the nodes go on working with them. A start migrates those
+below version 9.
 
 The fixtures are in `data/`; `write_stored_data.py` wrote them. The nodes get new ports and another
 folder. Their names and the machine's boot id are given to them, so nothing depends on this host.
@@ -28,9 +29,9 @@ import stored_rabbitmq_43
 import stored_restore
 import stored_routing_keys
 import stored_streams
+from data_files import OLDEST_SERVED, data_version
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
-from harness.mqtt_wire import MqttWire, Will
 from harness.options import passed
 from stored_data import BOOT_ID, DATA, Nodes, digest
 from stored_keys import check_keys
@@ -186,10 +187,10 @@ def publish_new_messages(channel, expected):
     return ids
 
 
-def check_new_messages(channel, expected, ids, counts_overhead):
+def check_new_messages(channel, expected, ids):
     for name, queue in expected["queues"].items():
         messages = take_all(channel, name, queue)
-        if name == "stream-limited" and counts_overhead and len(messages) < len(ids[name]):
+        if name == "stream-limited" and len(messages) < len(ids[name]):
             # The new message may displace the oldest, which is larger.
             del ids[name][0]
         assert [message.properties["message_id"] for message in messages] == ids[name], name
@@ -234,7 +235,12 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
 
     stored_mqtt.listen(nodes)
     stored_streams.listen(nodes)
+    stored_version = data_version(nodes.nodes[0])
     nodes.start()
+    served_version = max(stored_version, OLDEST_SERVED)
+    for node, api in zip(nodes.nodes, nodes.apis, strict=True):
+        assert data_version(node) == api.get("/cluster-version").json["cluster_version"] == served_version
+        assert ("migrated the data" in node.log()) == (stored_version < served_version)
     check_definitions(nodes, expected)
     check_logins(nodes, expected)
     check_members(nodes, expected)
@@ -273,7 +279,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     nodes.start()
     check_definitions(nodes, expected)
     channel = nodes.connect(0).channel()
-    check_new_messages(channel, expected, ids, counts_overhead=VERSIONS.index(version) >= VERSIONS.index("v9"))
+    check_new_messages(channel, expected, ids)
     check_expiry(channel, expected)
     channel.wire.close()
 
@@ -296,46 +302,6 @@ def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path, version):
         subprocess.run([binary, "restore", file, "--data-dir", nodes.nodes[0].data_dir], check=True)
         check_logins(nodes, expected)
         check_messages(nodes.connect().channel(), expected)
-
-
-def test_backup_of_version_2_is_refused_until_the_finalize(unpack):
-    nodes, _ = unpack("v7-0.4.0", "standalone-stopped", rebooted=True)
-    nodes.start()
-    node = nodes.nodes[0]
-    refused = subprocess.run([node.binary, "restore", stored_restore.BACKUP, "--data-dir", node.data_dir], capture_output=True, text=True, check=False)
-    assert refused.returncode == 69 and "finalize_upgrade" in refused.stderr
-    assert subprocess.check_output([node.binary, "backup", "-", "--data-dir", node.data_dir]).startswith(b"LVRTBKUP\1")
-    ctl(node, "finalize_upgrade")
-    stored_restore.write(nodes)
-    node.kill()
-    nodes.start()
-    stored_restore.check(nodes)
-
-
-def test_will_is_checked_by_its_connection_before_the_finalize(unpack):
-    nodes, _ = unpack("v6-0.3.0", "standalone-stopped", rebooted=True)
-    stored_mqtt.listen(nodes)
-    nodes.start()
-    node, api = nodes.nodes[0], nodes.apis[0]
-    assert api.get("/cluster-version").json["cluster_version"] == 6
-    watcher = MqttWire(node, "watcher").subscribe("wills/#")
-    for user in "cleared", "kept":
-        api.put(f"/users/{user}", {"password": "secret", "tags": ""})
-        api.put(f"/permissions/%2F/{user}", dict.fromkeys(("configure", "write", "read"), ".*"))
-        device = MqttWire(node, user, will=Will(f"wills/{user}"), login=(user, "secret"))
-        api.delete("/permissions/%2F/cleared")
-        device.socket.close()
-        until(lambda: "dropped a will" in node.log(), "the first will is withdrawn")
-    assert watcher.bodies(1) == [b"kept"]
-
-
-def test_shovel_with_amqp10_needs_the_finalize(unpack):
-    nodes, _ = unpack("v6-0.3.0", "standalone-stopped", rebooted=True)
-    nodes.start()
-    value = {"src-protocol": "amqp10", "src-uri": "amqp://127.0.0.1", "src-address": "a", "dest-uri": "amqp://", "dest-queue": "b"}
-    answer = nodes.apis[0].put("/parameters/shovel/%2F/new", {"value": value})
-    assert answer.status == 400
-    assert "a shovel with AMQP 1.0" in answer.json["reason"]
 
 
 def test_stored_placeholder_costs_only_the_damaged_message(unpack):
