@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX, Peer, Reading};
+use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX};
 use leveret_config::{Config, Mechanism};
 use leveret_node::outbox::Event;
-use leveret_node::session::{Lifecycle, ProtocolConnection};
+use leveret_node::session::{Lifecycle, Peer, ProtocolConnection, Reading};
 use leveret_protocol::method::{
     BasicAck, BasicCancel, BasicConsume, BasicNack, ChannelClose, ChannelCloseOk, ChannelOpen,
     ConnectionClose, QueueBind, QueueDeclare, QueueDelete, TxCommit, TxSelect,
@@ -109,7 +109,7 @@ fn in_process_connection_may_use_plain() {
         ..wire::peer()
     };
     let mut wire = Wire::accepted(&node);
-    wire.connection = Connection::new(Arc::clone(&node), peer);
+    wire.connection = Connection::new(node.sessions(), peer);
     wire.send_raw(&handshake());
     wire.expect("connection.open-ok");
 }

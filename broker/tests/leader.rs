@@ -17,13 +17,13 @@ use leveret_queue::{
     Waiter,
 };
 use leveret_replication::leader::{
-    ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
+    ACKS_HELD_MS, DeleteStep, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
     SETTLES_HELD_MS,
 };
 use leveret_replication::session::{Leader, Refused, Session};
 use leveret_replication::{
-    Attach, BatchContent, BodyStore, Claim, FromLeader, GroupHost, InitialCredit, RefusedPublishes,
-    SettleMode, Settlement, ToLeader, Transport,
+    Attach, BatchContent, BodyStore, Claim, Forwarding, FromLeader, GroupHost, InitialCredit,
+    LeasePeriod, RefusedPublishes, SettleMode, Settlement, ToLeader, Transport,
 };
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig};
@@ -45,16 +45,12 @@ const TTL_MS: u64 = 500;
 /// An auto-delete queue with a single active consumer.
 const SHORT_SINGLE: QueueId = 11;
 const STREAM: QueueId = 12;
-/// A queue with a delivery limit.
-const LIMITED: QueueId = 13;
-/// Queues with a delivery limit that drop waiting messages: by count, by bytes and by age.
-const DROPPING: [QueueId; 3] = [14, 15, 16];
 const NOW_MS: u64 = 1_000_000;
 /// The number of replies after which the clients of a busy group stop.
 const BUSY_TOLD: usize = 1000;
 
-fn session(node: u64, incarnation: u64) -> SessionId {
-    SessionId { node, incarnation }
+fn session(node: u64, boot: u64) -> SessionId {
+    SessionId { node, boot }
 }
 
 #[derive(Default)]
@@ -133,6 +129,36 @@ impl GroupHost for World {
     fn relieve(&self, _: GroupId) -> bool {
         self.busy.get().is_some()
     }
+
+    fn deliver(
+        &self,
+        to: SessionId,
+        group: GroupId,
+        from: Leader,
+        _: QueueId,
+        _: bool,
+        deliveries: FromLeader,
+    ) {
+        self.send_reply(to, group, from, deliveries);
+    }
+
+    fn has_queue(&self, _: QueueId) -> bool {
+        false
+    }
+
+    fn round_trip(&self, _: u64) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
+    fn node_name(&self, node: u64) -> String {
+        format!("node {node}")
+    }
+
+    fn stepped_down(&self, _: GroupId) {}
+
+    fn pause_publishers(&self, _: u64, _: GroupId, _: QueueId, _: u8) {}
+
+    fn applied(&self, _: GroupId, _: u64, _: &Bytes, _: u64) {}
 }
 
 struct Group {
@@ -224,10 +250,6 @@ impl Group {
             dead_letter: true,
             ..durable
         };
-        let limited = Settings {
-            delivery_limit: Some(2),
-            ..durable
-        };
         let stream = Settings {
             stream: true,
             ..durable
@@ -244,28 +266,6 @@ impl Group {
                 (DELAY, delay),
                 (SHORT_SINGLE, short_single),
                 (STREAM, stream),
-                (LIMITED, limited),
-                (
-                    DROPPING[0],
-                    Settings {
-                        max_length: Some(1),
-                        ..limited
-                    },
-                ),
-                (
-                    DROPPING[1],
-                    Settings {
-                        max_length_bytes: Some(1),
-                        ..limited
-                    },
-                ),
-                (
-                    DROPPING[2],
-                    Settings {
-                        message_ttl_ms: Some(TTL_MS),
-                        ..limited
-                    },
-                ),
             ],
             metadata: 100,
             formed: 0,
@@ -516,7 +516,7 @@ fn leader_with_lagging_metadata_does_not_serve_a_removed_queue() {
     };
     group.hears(session, declare);
     assert_eq!(told_of_delete(&group), []);
-    let step = group.group.prepare_delete(EXPIRING, NOW_MS);
+    let step = group.group.prepare_delete(EXPIRING, false, NOW_MS);
     assert_eq!(step, DeleteStep::Propose);
 }
 
@@ -820,7 +820,7 @@ fn requests_of_an_ended_process_are_dropped() {
 
 /// The old sequence numbers are forgotten, so an applied batch would count as new.
 #[test]
-fn batches_of_an_earlier_incarnation_are_ignored() {
+fn batches_of_an_earlier_boot_are_ignored() {
     let group = Group::leading(&[1, 2]);
     let (dead, alive) = (session(2, 1), session(1, 1));
     group.claims(alive, 0, Vec::new());
@@ -834,7 +834,7 @@ fn batches_of_an_earlier_incarnation_are_ignored() {
     group.publishes(dead, 1);
     group.commit();
     assert_eq!(group.messages(), 1);
-    // The new incarnation's first batch is a different batch.
+    // The new boot's first batch is a different batch.
     group.claims(session(2, 2), 0, Vec::new());
     group.publishes(session(2, 2), 1);
     group.commit();
@@ -954,6 +954,26 @@ impl Transport for Line {
     }
 
     fn wake(&self, _: Vec<Waiter>) {}
+
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
+        self.send(to, group, from, msg);
+    }
+
+    fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
+        None
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
+    fn forwarding(&self) -> Arc<Forwarding> {
+        Arc::default()
+    }
+
+    fn relieve(&self, _: GroupId) -> bool {
+        false
+    }
 }
 
 /// A client's connection.
@@ -1219,7 +1239,9 @@ fn next_leader_does_not_serve_an_unused_queue_whose_delete_is_in_flight() {
         }
         let next_step = |group: &Group| {
             assert_eq!(std::mem::take(&mut *group.world.unused.lock()), [queue]);
-            group.group.prepare_delete(queue, NOW_MS + EXPIRES_MS)
+            group
+                .group
+                .prepare_delete(queue, false, NOW_MS + EXPIRES_MS)
         };
         assert_eq!(next_step(&group), DeleteStep::AwaitCommit);
         group.commit();
@@ -1252,7 +1274,7 @@ fn restarted_expiry_keeps_a_queue_for_one_more_period() {
         if periods == 1 {
             group.group.restart_expiry(EXPIRING, now_ms);
         }
-        assert_eq!(group.group.prepare_delete(EXPIRING, now_ms), step);
+        assert_eq!(group.group.prepare_delete(EXPIRING, false, now_ms), step);
         group.group.delete_finished(EXPIRING, now_ms);
     }
 }
@@ -1267,7 +1289,7 @@ fn delete_of_an_ending_queue_can_be_given_up() {
         ..Settings::default()
     };
     group.group.update(QUEUE, ending, NOW_MS);
-    let step = group.group.prepare_delete(QUEUE, NOW_MS);
+    let step = group.group.prepare_delete(QUEUE, false, NOW_MS);
     assert_eq!(step, DeleteStep::Propose);
     assert!(group.group.delete_finished(QUEUE, NOW_MS));
 }
@@ -1417,7 +1439,10 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
         group.leads(&[]);
         // The old leader may have failed before it proposed the delete.
         assert_eq!(*group.world.unused.lock(), [QUEUE]);
-        assert!(group.group.should_delete(QUEUE));
+        assert_eq!(
+            group.group.prepare_delete(QUEUE, false, NOW_MS),
+            DeleteStep::Propose
+        );
         group.world.told.lock().clear();
         group.claims(publisher, 0, Vec::new());
         group.claims(consumer, 0, Vec::new());
@@ -2057,76 +2082,4 @@ fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
     group.commit();
     assert_eq!(group.delivered(), [(from, COUNT)]);
     assert_eq!((group.last_number(from), group.messages()), (3, 1));
-}
-
-#[test]
-fn handover_commits_delivery_counts_and_pauses_only_queues_with_a_limit() {
-    let (group, from) = claimed();
-    let requeue = |number, delivery| {
-        let requeue = settlement(LIMITED, Settle::Requeue, delivery, 1, 1);
-        settles_batch(number, vec![requeue], SettleMode::Prompt)
-    };
-    group.consumes(from, 7, LIMITED);
-    group.consumes(from, 8, QUEUE);
-    group.publishes_to(LIMITED, from, 1);
-    group.commit();
-    group.hears(from, requeue(2, 1));
-    assert_eq!(group.delivered(), [(from, 1), (from, 1)]);
-
-    let pause = DeliveryPause::begin(&group.group).expect("a leader");
-    assert!(!pause.is_drained());
-    group.hears(from, requeue(3, 2));
-    group.commit();
-    assert!(pause.is_drained());
-    assert_eq!(group.delivered(), []);
-    group.publishes(from, 4);
-    group.commit();
-    assert_eq!(group.delivered(), [(from, 1)]);
-
-    // The transfer has failed.
-    drop(pause);
-    group.group.tick(NOW_MS + 100);
-    assert_eq!(group.delivered(), [(from, 1)]);
-}
-
-#[test]
-fn handover_pauses_queues_with_a_ttl_or_a_length_limit_and_drops_nothing() {
-    for queue in DROPPING {
-        let (group, from) = claimed();
-        group.consumes(from, 7, queue);
-        let pause = DeliveryPause::begin(&group.group).expect("a leader");
-        for number in 1..=2 {
-            group.publishes_to(queue, from, number);
-            group.commit();
-        }
-        group.group.tick(NOW_MS + TTL_MS + 1);
-        assert_eq!(group.delivered(), [], "queue {queue}");
-
-        // The transfer has failed.
-        drop(pause);
-        group.group.tick(NOW_MS + TTL_MS + 200);
-        group.commit();
-        assert_eq!(group.delivered(), [(from, 1), (from, 2)], "queue {queue}");
-    }
-}
-
-#[test]
-fn handover_defers_a_get_from_a_queue_with_a_limit() {
-    let (group, from) = claimed();
-    group.publishes_to(LIMITED, from, 1);
-    group.commit();
-    group.world.told.lock().clear();
-    let pause = DeliveryPause::begin(&group.group);
-    let get = ToLeader::Get {
-        request: 1,
-        queue: LIMITED,
-        holder: None,
-    };
-    group.hears(from, get);
-    group.commit();
-    assert!(group.world.told.lock().is_empty());
-    drop(pause);
-    group.commit();
-    let told = group.world.told.lock();
-    assert!(matches!(told[..], [(_, FromLeader::Got { .. })]));
 }

@@ -1,7 +1,7 @@
 //! Gathers the shovels that have failed, hold messages back or drop them.
 
-use leveret_cluster::ClusterFeature;
-use leveret_doctor::facts::MoreFacts;
+use leveret_bytes::ClusterFeature;
+use leveret_doctor::facts::Facts;
 use leveret_node::Node;
 use leveret_shovel::definition::Definition;
 use leveret_stats::ShovelReport;
@@ -9,22 +9,25 @@ use leveret_stats::ShovelReport;
 use crate::shovels::{COMPONENT, configured};
 use crate::status::queries;
 
-pub(super) fn gather(node: &Node, more: &mut MoreFacts) {
+pub(super) fn gather(node: &Node, facts: &mut Facts) {
     let is_finalized = ClusterFeature::KeptByShovels.is_on(node.base());
     for shovel in queries::shovels(node) {
         if !is_finalized
             && definition(node, &shovel).is_some_and(|found| found.drops_until_finalize())
         {
             let dropped = figure(&shovel, "messages_dropped");
-            more.dropping_shovels
+            facts
+                .dropping_shovels
                 .push((shovel.vhost.clone(), shovel.name.clone(), dropped));
         }
         let waiting = figure(&shovel, "pending");
         if shovel.state == "terminated" {
-            more.failed_shovels
+            facts
+                .failed_shovels
                 .push((shovel.vhost, shovel.name, shovel.reason));
         } else if waiting > 0 && !shovel.reason.is_empty() {
-            more.blocked_shovels
+            facts
+                .blocked_shovels
                 .push((shovel.vhost, shovel.name, shovel.reason, waiting));
         }
     }
@@ -38,7 +41,7 @@ fn figure(shovel: &ShovelReport, name: &str) -> u64 {
 /// The shovel's parameter, or its entry in this node's configuration.
 fn definition(node: &Node, ShovelReport { vhost, name, .. }: &ShovelReport) -> Option<Definition> {
     if vhost.is_empty() {
-        let mut all = node.base().behaviour().static_shovels.iter();
+        let mut all = node.configuration().shovels.static_terms.iter();
         let (_, term) = all.find(|(known, _)| known.as_str() == name.as_str())?;
         return configured::parse(name, term).ok();
     }

@@ -27,7 +27,7 @@ use leveret_stats::{
 };
 use leveret_storage::Location;
 use leveret_topology::{
-    Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
+    Actor, Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
 };
 use parking_lot::{Mutex, RwLockReadGuard};
 use rustc_hash::FxHashMap;
@@ -87,8 +87,8 @@ impl Metadata for NodeSubjects {
         self.wait(imported.durable).map_err(|refusal| refusal.text)
     }
 
-    fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal> {
-        crate::shovels::check(&self.node, command, Some(user))
+    fn check_parameter(&self, command: &Command, actor: &Actor<'_>) -> Result<(), Refusal> {
+        crate::shovels::check(&self.node, command, Some(actor))
     }
 
     fn check_password(&self, password: &str) -> Result<(), String> {
@@ -121,7 +121,7 @@ impl Settings for NodeSubjects {
     }
 
     fn defaults_to_quorum(&self) -> bool {
-        self.node.base().behaviour().defaults_to_quorum
+        self.node.configuration().queues.defaults_to_quorum
     }
 
     fn consumer_timeout_ms(&self) -> u64 {
@@ -370,11 +370,11 @@ impl Queues for NodeSubjects {
         FxHashMap::from_iter(self.node.queue_reports().key_totals())
     }
 
-    fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>> {
+    fn changes(&self, cursors: Cursors) -> BTreeMap<u32, GroupChanges> {
         selected::changes(&self.node, cursors)
     }
 
-    fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>> {
+    fn rows(&self, ids: &[u64]) -> Vec<QueueRow> {
         selected::rows(&self.node, ids)
     }
 
@@ -398,7 +398,7 @@ impl Messages for NodeSubjects {
             .run(&caller, request.queue, request.operation, request.body)
     }
 
-    fn account(&self, queue: Option<&QueueInfo>) -> Option<leveret_stats::AccountReport> {
+    fn account(&self, queue: Option<&QueueInfo>) -> leveret_stats::AccountReport {
         match queue {
             Some(queue) => self.node.admin().accounts().cluster_queue(queue),
             None => self.node.admin().accounts().cluster_total(),

@@ -1,40 +1,36 @@
 //! Validation of shovel parameters.
 
-use leveret_cluster::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_node::Node;
-use leveret_shovel::validate::speaks_amqp10;
-use leveret_topology::{Command, Refusal};
+use leveret_topology::{Actor, Command, Refusal};
 
-/// Validates a command that sets a shovel parameter; other commands pass. `user` is the user who
+/// Validates a command that sets a shovel parameter; other commands pass. `actor` is the user who
 /// sets it, or `None` for a caller with full access.
 ///
 /// # Errors
 /// Returns the validation errors in RabbitMQ's format.
-pub fn check(node: &Node, command: &Command, user: Option<&str>) -> Result<(), Refusal> {
+pub fn check(node: &Node, command: &Command, actor: Option<&Actor<'_>>) -> Result<(), Refusal> {
     let may_enter = |vhost: &str| {
         let topology = node.topology();
-        match user {
-            Some(user) if topology.check_vhost_access(user, vhost).is_err() => Err(format!(
-                "user \"{user}\" may not connect to vhost \"{vhost}\""
+        match actor {
+            Some(actor) if topology.check_vhost_access(actor, vhost).is_err() => Err(format!(
+                "user \"{}\" may not connect to vhost \"{vhost}\"",
+                actor.user
             )),
             _ => Ok(()),
         }
     };
-    leveret_shovel::registry::check(command, &may_enter)?;
+    leveret_client::link::check(command, &may_enter)?;
     let Command::SetParameter(set) = command else {
         return Ok(());
     };
     if set.component.as_str() != super::COMPONENT {
         return Ok(());
     }
-    let base = node.base();
-    if speaks_amqp10(&set.value, "src") || speaks_amqp10(&set.value, "dest") {
-        let since = ClusterFeature::Amqp10Shovels.since();
-        base.require_version(since, "a shovel with AMQP 1.0")?;
-    }
     if set.value.get("dest-unroutable").is_some() {
         let since = ClusterFeature::KeptByShovels.since();
-        base.require_version(since, "a shovel with dest-unroutable")?;
+        node.base()
+            .require_version(since, "a shovel with dest-unroutable")?;
     }
     Ok(())
 }

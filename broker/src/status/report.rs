@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_host::machine::process_memory;
 use leveret_node::outbox::ChannelReport as ChannelState;
-use leveret_node::{ConnectionInfo, Node, process_memory};
+use leveret_node::{ConnectionInfo, Node};
 use leveret_protocol::FieldTable;
 use leveret_queue::QueueView;
 use leveret_stats::{
@@ -361,7 +362,7 @@ pub fn own(node: &Node) -> NodeReport {
     // A node that is drained, stopped, suspended or in a minority has no client listeners.
     let takes_clients = node.serving_state().is_listening();
     listeners
-        .retain(|l| takes_clients || leveret_config::Service::of_listener(&l.protocol).is_none());
+        .retain(|l| takes_clients || leveret_config::Protocol::of_listener(&l.protocol).is_none());
     listeners.extend(inter_node_listeners(node));
     let view = node.admin().overview();
     let (groups, commit_us) = view.group_reports();

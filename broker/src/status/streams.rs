@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::ClusterFeature;
-use leveret_config::StreamSettings;
 use leveret_management::Reach;
 use leveret_node::streams::StreamAdmin;
 use leveret_node::{Node, StreamClients};
@@ -26,19 +24,11 @@ pub(crate) fn own(node: &Node) -> StreamClients<'_> {
     }
 }
 
-/// Peers have no stream clients before the finalize, and may not know the queries.
-fn useful(node: &Node, reach: Reach) -> Reach {
-    match ClusterFeature::StreamProtocol.is_on(node.base()) {
-        true => reach,
-        false => Reach::Here,
-    }
-}
-
 /// The publishers, in the same order on every node.
 pub(crate) fn publishers(node: &Node, reach: Reach) -> Vec<StreamPublisherReport> {
     let mut all = gather(
         node,
-        useful(node, reach),
+        reach,
         &StatusQuery::StreamPublishers,
         own(node).publishers(),
     );
@@ -50,7 +40,7 @@ pub(crate) fn publishers(node: &Node, reach: Reach) -> Vec<StreamPublisherReport
 pub(crate) fn consumers(node: &Node, reach: Reach) -> Vec<StreamConsumerReport> {
     let mut all = gather(
         node,
-        useful(node, reach),
+        reach,
         &StatusQuery::StreamConsumers,
         own(node).consumers(),
     );
@@ -111,7 +101,7 @@ pub(crate) fn with_lag(
 
 /// The value of `stream.max_super_stream_partitions`.
 pub(crate) fn partitions_max(node: &Node) -> usize {
-    StreamSettings::of(&node.configuration().protocols).partitions_max
+    node.configuration().protocols.stream.partitions_max
 }
 
 /// A stream's stored offsets and publisher sequences, or `None` if it has no leader.

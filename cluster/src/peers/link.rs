@@ -28,7 +28,7 @@ pub struct PeerId {
     /// Its name.
     pub name: NodeName,
     /// The node's disk id.
-    pub incarnation: u64,
+    pub disk_id: u64,
     /// The peer's boot number.
     pub boot: u64,
     /// Its cluster; zero before it has one.
@@ -40,7 +40,7 @@ impl From<&Hello> for PeerId {
         PeerId {
             node: hello.node,
             name: hello.name.clone(),
-            incarnation: hello.incarnation,
+            disk_id: hello.disk_id,
             boot: hello.boot,
             cluster: hello.cluster,
         }
@@ -150,23 +150,8 @@ impl Link {
         Ok(self.0.sender.try_send(lane, frame)?)
     }
 
-    /// Queues a one-way frame that may be delayed briefly to share a write.
-    ///
-    /// # Errors
-    /// As [`Link::push`].
-    pub fn push_later(
-        &self,
-        lane: Lane,
-        kind: u8,
-        group: u16,
-        body: impl Into<Body>,
-    ) -> Result<(), RequestError> {
-        let frame = one_way_frame(kind, group, body)?;
-        Ok(self.0.sender.try_send_later(lane, frame)?)
-    }
-
     /// Queues a one-way frame in the bulk lane. Frames of one group but of different sequences may
-    /// change places. `may_delay` is as for [`Link::push_later`].
+    /// change places. With `may_delay`, the frame may wait briefly to share a write.
     ///
     /// # Errors
     /// As [`Link::push`].

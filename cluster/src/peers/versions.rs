@@ -134,11 +134,6 @@ impl Peers {
         }
     }
 
-    /// This node's data version, which every connected member supports.
-    pub(crate) fn data_version(&self) -> Version {
-        self.0.versions.own().min
-    }
-
     /// The release that a member announced last, even if it has stopped or was refused since.
     pub fn release(&self, node: NodeId) -> Option<Release> {
         self.0.entry(node)?.release.lock().clone()
@@ -170,7 +165,7 @@ mod tests {
         Me {
             cluster: [1; 16],
             node,
-            incarnation: node,
+            disk_id: node,
             boot: 7,
             name: NodeName::parse(&format!("n{node}@h")).expect("a name"),
         }
@@ -196,7 +191,7 @@ mod tests {
         peers.listen(listener);
         peers.set_peers([Peer {
             node: 2,
-            incarnation: None,
+            disk_id: None,
             address: NodeAddress {
                 name: me(2).name,
                 host: "127.0.0.1".into(),

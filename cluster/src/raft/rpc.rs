@@ -22,7 +22,7 @@
 use bytes::Bytes;
 use leveret_storage::Location;
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::AsyncRuntime;
@@ -46,7 +46,7 @@ pub mod kind {
     pub const PRE_VOTE: u8 = 4;
     /// A leadership transfer.
     pub const TRANSFER: u8 = 5;
-    /// The status of [`crate::repair::Standing`], from version 3 on.
+    /// The status of [`crate::repair::Standing`].
     pub const STATUS: u8 = 6;
     /// A snapshot offer, on a `stream` connection.
     pub const SNAPSHOT: u8 = 16;
@@ -133,14 +133,6 @@ pub fn decode_append<R: AsyncRuntime>(
         leader_commit,
     };
     Ok((target, stream, request))
-}
-
-/// Converts a decoded result to the reply that openraft expects for a single append.
-pub fn response_of<R: AsyncRuntime>(
-    _last: Option<LogId>,
-    result: StreamAppendResult<Types<R>>,
-) -> AppendResult<Types<R>> {
-    result.map_err(Into::into)
 }
 
 /// Encodes the result of an append.

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use leveret_bytes::DataFeature;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
 use leveret_storage::offline::{self, Covered, Records, Survey};
@@ -41,7 +40,6 @@ use crate::raft::types::{Body, LogId, Membership, Vote, log_id, member_id};
 use crate::wire::hello::NodeId;
 use crate::{
     GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_durable, is_placed, is_raft, power,
-    version,
 };
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.
@@ -251,23 +249,12 @@ impl Replay {
 }
 
 impl Salvage {
-    /// Locks the store of the member `identity` and reads what is intact. Changes nothing. Blocks.
+    /// Locks the store of the member `identity` and reads what is intact. Gives up each checkpoint
+    /// in whose files `verify` finds damage. Changes nothing. Blocks.
     ///
     /// # Errors
     /// The store is in use, has a newer format, or cannot be read for a reason other than damage.
     pub fn open(
-        config: &LogStoreConfig,
-        disk: Arc<dyn Disk>,
-        identity: &Identity,
-    ) -> Result<Salvage, SalvageError> {
-        Salvage::open_verifying(config, disk, identity, &|_, _, _| Ok(()))
-    }
-
-    /// Like [`Salvage::open`], and gives up each checkpoint in whose files `verify` finds damage.
-    ///
-    /// # Errors
-    /// As for [`Salvage::open`].
-    pub fn open_verifying(
         config: &LogStoreConfig,
         disk: Arc<dyn Disk>,
         identity: &Identity,
@@ -295,7 +282,7 @@ impl Salvage {
             marks: Progress::read(
                 &*disk,
                 &config.dir.join("cluster"),
-                DiskId(identity.incarnation),
+                DiskId(identity.disk_id),
             )
             .marks,
             logs: RwLock::new(replay.logs),
@@ -506,17 +493,13 @@ impl Salvage {
         let (disk, logs) = (&*self.disk, self.logs.read());
         let survey = offline::survey_replay(disk, &self.journal_dir(), self.covered)?;
         let cluster_dir = self.config.dir.join("cluster");
-        let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.incarnation));
+        let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.disk_id));
         progress.end_boot(survey.records_end());
         progress.is_recovering |= self.has_unknown_loss || logs.values().any(|log| log.was_cut);
-        if version::read(disk, &self.config.dir)
-            .is_ok_and(|version| DataFeature::UnknownTails.is_in(version))
-        {
-            let unknown = logs.iter().filter(|(_, log)| log.has_unknown_tail);
-            progress
-                .unknown_tails
-                .extend(unknown.map(|(group, _)| *group));
-        }
+        let unknown = logs.iter().filter(|(_, log)| log.has_unknown_tail);
+        progress
+            .unknown_tails
+            .extend(unknown.map(|(group, _)| *group));
         progress.write(disk, &cluster_dir)?;
 
         let from = survey.resume(self.config.segment_size_bytes)?;

@@ -14,7 +14,8 @@ use leveret_cluster::peers::{
     Handler, Handlers, Inbound, Me, Peer, PeerState, Peers, PeersConfig, Timing,
 };
 use leveret_cluster::wire::hello::Cookie;
-use leveret_cluster::wire::tls::{Tls, TlsFiles};
+use leveret_cluster::wire::tls::{Tls, TlsPolicy};
+use leveret_tls::Files;
 use tokio::net::TcpListener;
 
 pub const CLUSTER: [u8; 16] = *b"a cluster's uuid";
@@ -36,7 +37,7 @@ pub fn me(node: u64) -> Me {
     Me {
         cluster: CLUSTER,
         node,
-        incarnation: 1000 + node,
+        disk_id: 1000 + node,
         boot: boot(),
         name: name(node),
     }
@@ -49,7 +50,7 @@ pub fn config(node: u64) -> PeersConfig {
 pub fn peer(node: u64, port: u16) -> Peer {
     Peer {
         node,
-        incarnation: Some(1000 + node),
+        disk_id: Some(1000 + node),
         address: address(node, port),
     }
 }
@@ -191,11 +192,11 @@ impl Certificates {
     /// The configuration of a host.
     pub fn tls(&self, host: &str) -> Option<Arc<Tls>> {
         let file = |name: String| self.0.path().join(name);
-        let files = TlsFiles {
-            ca: file("ca.pem".into()),
-            cert: file(format!("{host}.pem")),
-            key: file(format!("{host}.key")),
-        };
-        Some(Arc::new(Tls::load(files).expect("a configuration")))
+        let mut files = Files::default();
+        files.ca = Some(file("ca.pem".into()));
+        files.certificate = Some(file(format!("{host}.pem")));
+        files.key = Some(file(format!("{host}.key")));
+        let tls = Tls::load(files, None, TlsPolicy::default());
+        Some(Arc::new(tls.expect("a configuration")))
     }
 }

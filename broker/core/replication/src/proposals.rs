@@ -9,12 +9,10 @@
 //! A partitioned node may find its next leader hours later. Commands that their callers have
 //! abandoned by then are replaced by no-ops ([`Proposals::propose_while`]).
 //!
-//! From cluster version 3, commands share entries. While `ENTRIES_IN_FLIGHT_MAX` entries of this
-//! node await their commit, further commands wait and then go as one batch. A lone command never
-//! waits.
+//! Commands share entries. While `ENTRIES_IN_FLIGHT_MAX` entries of this node await their commit,
+//! further commands wait and then go as one batch. A lone command never waits.
 
 mod entry;
-mod submit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -69,8 +67,6 @@ struct Inner {
     last: u64,
     /// The commands that are not answered yet. Their numbers are consecutive, up to `last`.
     in_flight: VecDeque<InFlight>,
-    /// The cluster version allows batches.
-    is_batching: bool,
     /// The number of the last command that is applied here or was sent to `leader`.
     sent: u64,
     /// The last number in each entry that was sent to `leader` and is not applied here.
@@ -102,18 +98,14 @@ impl Inner {
     fn next_entry(&self) -> Vec<EncodedCommand<'_>> {
         let first = self.position(self.sent + 1);
         let unsent = self.in_flight.iter().skip(first.unwrap_or(usize::MAX));
-        let commands_max = if self.is_batching {
-            BATCH_COMMANDS_MAX
-        } else {
-            1
-        };
         let (mut commands, mut bytes, mut chain_start) = (Vec::new(), 0, 0);
         for command in unsent {
             if !command.is_chained {
                 chain_start = commands.len();
             }
             bytes += command.json.len();
-            if chain_start > 0 && (commands.len() >= commands_max || bytes > BATCH_BYTES_MAX) {
+            if chain_start > 0 && (commands.len() >= BATCH_COMMANDS_MAX || bytes > BATCH_BYTES_MAX)
+            {
                 commands.truncate(chain_start);
                 break;
             }
@@ -154,16 +146,30 @@ impl Proposals {
         }
     }
 
-    /// Enqueues as many of the encoded `commands` as fit into one entry, and returns how many.
-    fn enqueue_chain(
+    /// Proposes a command. The callback runs on whichever thread learns the outcome.
+    pub fn propose(&self, command: &Command, on_done: OnOutcome) {
+        self.propose_while(command, Box::new(|| true), on_done);
+    }
+
+    /// Like [`Proposals::propose`], but a new leader gets a no-op instead if `wanted` returns
+    /// `false`. The callback may then receive the no-op's outcome, so nothing may depend on it.
+    pub fn propose_while(&self, command: &Command, wanted: StillWanted, on_done: OnOutcome) {
+        self.enqueue(vec![(command.encode(), (wanted, on_done))]);
+    }
+
+    /// Proposes the first of `commands` as a chain, and returns how many: those that fit into one
+    /// entry, and at least one. The commands that follow a refused one are refused too.
+    ///
+    /// `callbacks` is called for each proposed command in turn, and returns the arguments of
+    /// [`Proposals::propose_while`]. The outcomes may be reported by several threads, in any order.
+    pub fn propose_chain(
         &self,
-        commands: impl Iterator<Item = Vec<u8>>,
+        commands: &[&Command],
         mut callbacks: impl FnMut() -> (StillWanted, OnOutcome),
     ) -> usize {
-        let is_batching = self.inner.lock().is_batching;
-        let commands_max = if is_batching { BATCH_COMMANDS_MAX } else { 1 };
         let (mut chain, mut bytes) = (Vec::new(), 0);
-        for json in commands.take(commands_max) {
+        for command in commands.iter().take(BATCH_COMMANDS_MAX) {
+            let json = command.encode();
             bytes += json.len();
             if bytes > BATCH_BYTES_MAX && !chain.is_empty() {
                 break;
@@ -173,6 +179,12 @@ impl Proposals {
         let count = chain.len();
         self.enqueue(chain);
         count
+    }
+
+    /// Proposes a command to the current metadata leader only. For decisions that this node makes
+    /// as a leader: if one still holds after a leader change, it is made again.
+    pub fn propose_once(&self, command: &Command, on_done: OnOutcome) {
+        self.propose_while(command, Box::new(|| false), on_done);
     }
 
     /// Numbers the encoded commands of a chain, and sends them if the window allows.
@@ -201,12 +213,11 @@ impl Proposals {
         self.send(&mut inner, ENTRIES_IN_FLIGHT_MAX);
     }
 
-    /// Sends unsent commands until `window` entries are in flight. Without batches, waiting saves
-    /// nothing and all are sent. This runs under the lock, because commands are applied only in the
-    /// order of their numbers.
+    /// Sends unsent commands until `window` entries are in flight. This runs under the lock, because
+    /// commands are applied only in the order of their numbers.
     fn send(&self, inner: &mut Inner, window: usize) {
         let Some(leader) = inner.leader else { return };
-        while !inner.is_batching || inner.entries.len() < window {
+        while inner.entries.len() < window {
             let commands = inner.next_entry();
             let Some(last) = commands.last().map(|command| command.number) else {
                 return;
@@ -214,9 +225,7 @@ impl Proposals {
             self.carrier
                 .carry(leader, entry::encode(self.session, &commands));
             inner.sent = last;
-            if inner.is_batching {
-                inner.entries.push_back(last);
-            }
+            inner.entries.push_back(last);
         }
     }
 
@@ -229,11 +238,6 @@ impl Proposals {
     /// Whether further commands may be waiting for [`Proposals::flush`].
     pub fn has_entries_in_flight(&self) -> bool {
         !self.inner.lock().entries.is_empty()
-    }
-
-    /// Lets commands share entries from now on. The cluster version must be at least 3.
-    pub fn allow_batches(&self) {
-        self.inner.lock().is_batching = true;
     }
 
     /// The current metadata leader, if one is known.
@@ -434,10 +438,9 @@ impl Applied {
     }
 
     /// Forgets the sessions of a node's earlier boots, which will resend nothing.
-    pub fn forget_before(&mut self, boot: SessionId) {
-        self.sessions.retain(|session, _| {
-            session.node != boot.node || session.incarnation >= boot.incarnation
-        });
+    pub fn forget_before(&mut self, process: SessionId) {
+        self.sessions
+            .retain(|session, _| session.node != process.node || session.boot >= process.boot);
     }
 
     /// The number of the session's last applied command, or 0.
@@ -450,11 +453,11 @@ impl Applied {
         self.sessions.keys().copied()
     }
 
-    /// Appends `count u32`, then `node u64, incarnation u64, number u64` for each session.
+    /// Appends `count u32`, then `node u64, boot u64, number u64` for each session.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.sessions.len() as u32).to_le_bytes());
         for (session, number) in &self.sessions {
-            for word in [session.node, session.incarnation, *number] {
+            for word in [session.node, session.boot, *number] {
                 out.extend_from_slice(&word.to_le_bytes());
             }
         }
@@ -465,8 +468,8 @@ impl Applied {
         let mut input = ByteReader::new(bytes);
         let mut sessions = BTreeMap::new();
         for _ in 0..input.u32().ok()? {
-            let (node, incarnation) = (input.u64().ok()?, input.u64().ok()?);
-            sessions.insert(SessionId { node, incarnation }, input.u64().ok()?);
+            let (node, boot) = (input.u64().ok()?, input.u64().ok()?);
+            sessions.insert(SessionId { node, boot }, input.u64().ok()?);
         }
         Some((Applied { sessions }, input.rest()))
     }
@@ -481,10 +484,7 @@ mod tests {
 
     use super::*;
 
-    const SESSION: SessionId = SessionId {
-        node: 1,
-        incarnation: 5,
-    };
+    const SESSION: SessionId = SessionId { node: 1, boot: 5 };
 
     #[derive(Default)]
     struct Carried(Mutex<Vec<(Leader, u64)>>);
@@ -514,7 +514,7 @@ mod tests {
         for number in 1..=count {
             let completed = Arc::clone(completed);
             let on_done = Box::new(move |_| completed.lock().push(number));
-            proposals.submit(&command(), on_done);
+            proposals.propose(&command(), on_done);
         }
         (proposals, carried)
     }
@@ -549,8 +549,9 @@ mod tests {
         proposals.set_leader(None);
         proposals.set_leader(Some(leader(3, 5)));
         let to = |l: Leader, numbers: &[u64]| numbers.iter().map(|n| (l, *n)).collect::<Vec<_>>();
-        let mut want = to(leader(2, 4), &[1, 2, 3]);
-        want.extend(to(leader(3, 5), &[2, 3]));
+        // Each leader gets one batch, which has the number of its first command.
+        let mut want = to(leader(2, 4), &[1]);
+        want.extend(to(leader(3, 5), &[2]));
         assert_eq!(*carried.0.lock(), want);
         assert_eq!(*completed.lock(), [1]);
     }
@@ -580,7 +581,7 @@ mod tests {
         let client = Arc::new(());
         let waits = Arc::downgrade(&client);
         let wanted = Box::new(move || waits.strong_count() > 0);
-        proposals.submit_while(&command(), wanted, Box::new(|_| ()));
+        proposals.propose_while(&command(), wanted, Box::new(|_| ()));
         proposals.set_leader(Some(leader(2, 4)));
         proposals.set_leader(Some(leader(3, 5)));
         drop(client);
@@ -646,10 +647,7 @@ mod tests {
     fn commands_of_other_sessions_are_ignored() {
         let completed = Completed::default();
         let (proposals, _) = proposals(&completed, 1);
-        let other = SessionId {
-            node: 2,
-            incarnation: 5,
-        };
+        let other = SessionId { node: 2, boot: 5 };
         proposals.applied(10, other, 1, Ok(Outcome::default()));
         assert!(completed.lock().is_empty());
     }
@@ -667,10 +665,7 @@ mod tests {
         assert_eq!(Applied::decode(&bytes), Some((applied.clone(), &[9][..])));
         applied.forget_before(SESSION);
         assert!(!applied.take(SESSION, 2));
-        applied.forget_before(SessionId {
-            node: 1,
-            incarnation: 6,
-        });
+        applied.forget_before(SessionId { node: 1, boot: 6 });
         assert!(applied.take(SESSION, 1));
     }
 }

@@ -5,7 +5,7 @@
 //! appends these to its journal as they arrive, and finally replaces the sender's journal locations
 //! in the replica with its own. Messages that the receiver already has are not sent (see
 //! `staging`). A message that several queues hold is sent once, and stays shared at the receiver.
-//! From data version 6, chunks of kind `3` come last and list the messages without a good copy.
+//! Chunks of kind `3` come last and list the messages without a good copy.
 
 mod lost;
 mod messages;
@@ -48,10 +48,9 @@ pub fn source(group: &Arc<ReplicatedGroup>) -> Arc<dyn SnapshotSource> {
 impl SnapshotSource for Source {
     fn open(&self, have: &[u8]) -> io::Result<Box<dyn SnapshotChunks>> {
         let have = staging::decode(have)?;
-        let format = self.group.store().index().transfer_format();
         Ok(Box::new(Chunks {
             group: Arc::clone(&self.group),
-            state: Bytes::from(self.replica.encode_as(format)),
+            state: Bytes::from(self.replica.encode()),
             messages: Outgoing::new(self.group.id(), &self.replica, &have, &self.group.lost()),
             _pinned: Arc::clone(&self.replica),
         }))
@@ -363,6 +362,35 @@ mod tests {
             true
         }
         fn timer(&self, _: GroupId, _: u64) {}
+        fn deliver(&self, _: SessionId, _: GroupId, _: Leader, _: QueueId, _: bool, _: FromLeader) {
+        }
+        fn confirm_leadership(&self, _: GroupId, _: Leader) -> bool {
+            false
+        }
+        fn may_hold_lease(&self, _: u64) -> bool {
+            false
+        }
+        fn ahead_ms(&self, _: SessionId) -> Option<i64> {
+            None
+        }
+        fn relieve(&self, _: GroupId) -> bool {
+            false
+        }
+        fn holds_proposal(&self, _: GroupId, _: crate::leader::Flow) -> bool {
+            false
+        }
+        fn has_queue(&self, _: QueueId) -> bool {
+            false
+        }
+        fn round_trip(&self, _: u64) -> std::time::Duration {
+            std::time::Duration::ZERO
+        }
+        fn node_name(&self, node: u64) -> String {
+            format!("node {node}")
+        }
+        fn stepped_down(&self, _: GroupId) {}
+        fn pause_publishers(&self, _: u64, _: GroupId, _: QueueId, _: u8) {}
+        fn applied(&self, _: GroupId, _: u64, _: &Bytes, _: u64) {}
     }
 
     /// A replica whose journal starts with `other_bytes` bytes of another group.
@@ -425,10 +453,7 @@ mod tests {
             1,
         );
         machine.admit(&mut entry, 1, &**group.store(), &mut Default::default());
-        let session = SessionId {
-            node: 1,
-            incarnation: 1,
-        };
+        let session = SessionId { node: 1, boot: 1 };
         batch.entry(session, index, &entry.finish(None));
         let payload = batch.finish(None);
         let journal = group.store().journal();

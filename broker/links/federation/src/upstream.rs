@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use leveret_client::amqp::uri::Uri;
+use leveret_client::link::federation::{UPSTREAM, UPSTREAM_SET, upstream_uris, validate};
 use leveret_node::NEEDS_REVIEW;
 use leveret_protocol::FieldTable;
 use leveret_shovel::definition::AckMode;
-use leveret_shovel::federation::{UPSTREAM, UPSTREAM_SET, upstream_uris, validate};
 use leveret_topology::setting::{self, Setting};
 use leveret_topology::{Pattern, Policy, VHost};
 use serde_json::Value;
@@ -25,7 +25,7 @@ const INVALID_PATTERN: &str = "federation-upstream-pattern is not a valid regula
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Upstream {
     pub name: String,
-    /// Why no link can run. The parameter was imported, or stored by release 0.1.0.
+    /// Why no link can run. A stored or restored parameter can be invalid.
     pub problem: Option<&'static str>,
     pub uris: Vec<Uri>,
     /// The exchange on the upstream, if its name differs from the local one.

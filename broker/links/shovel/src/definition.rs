@@ -6,13 +6,12 @@ use leveret_amqp10_codec::message::added;
 use leveret_amqp10_codec::{Value as Amqp10Value, encode};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Closed, Content, Delivery, Link, short};
+use leveret_client::link::shovel::{PROPERTIES, validate};
 use leveret_protocol::method::BasicPublish;
 use leveret_protocol::properties::{PropertiesEdit, PropertiesRef, Property};
 use leveret_protocol::{FieldTable, FieldValue, Method, ShortStr};
 use leveret_topology::arguments_from_json;
 use serde_json::{Map, Value};
-
-use crate::validate::{PROPERTIES, validate};
 
 /// The default limit on messages in flight.
 pub(crate) const PREFETCH: u16 = 1000;
@@ -353,21 +352,12 @@ impl Definition {
         ends
     }
 
-    /// Where a message goes, and with which properties.
+    /// Where a message goes, and with which properties. A `local` destination gets annotations if
+    /// its host stores them.
     ///
     /// # Errors
     /// A name of the parameter is too long.
-    pub fn forward(&self, delivery: &Delivery, way: &Way<'_>) -> Result<Forward, Closed> {
-        self.forward_to_host(delivery, way, false)
-    }
-
-    /// Like [`Self::forward`]. A `local` destination gets annotations if its host stores them.
-    pub(crate) fn forward_to_host(
-        &self,
-        delivery: &Delivery,
-        way: &Way<'_>,
-        stores_annotations: bool,
-    ) -> Result<Forward, Closed> {
+    pub(crate) fn forward(&self, delivery: &Delivery, way: &Way<'_>) -> Result<Forward, Closed> {
         let mut publish = BasicPublish {
             exchange: delivery.exchange.clone(),
             routing_key: delivery.routing_key.clone(),
@@ -400,7 +390,7 @@ impl Definition {
                 publish.exchange.is_empty() && !matches!(self.target, Target::Exchange(_, None)),
             ),
         };
-        if self.has_local_destination && stores_annotations {
+        if self.has_local_destination {
             let so_far = properties
                 .as_deref()
                 .unwrap_or(&delivery.content.properties);

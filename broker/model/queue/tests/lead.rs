@@ -16,10 +16,7 @@ use leveret_queue::{
 use crate::common::{FakeLink, FakeStore, body_of, id_of, limited, message, spec};
 
 const Q: QueueId = 5;
-const SESSION: SessionId = SessionId {
-    node: 1,
-    incarnation: 1,
-};
+const SESSION: SessionId = SessionId { node: 1, boot: 1 };
 
 /// A group with one queue, whose entries are committed at once.
 struct Group {
@@ -887,13 +884,14 @@ fn limiter_grants_slots_up_to_its_limit_then_registers_a_waiter() {
         queue: Q,
         consumer,
     };
-    assert_eq!(limiter.take_some(3, waiter), 3);
-    assert_eq!(limiter.take_some(3, waiter), 2);
+    let lend = |max| limiter.lend(max, false, waiter, &mut leveret_queue::Turn::default());
+    assert_eq!(lend(3), Some(3));
+    assert_eq!(lend(3), Some(2));
     assert!(limiter.take_waiters().is_empty());
-    assert_eq!(limiter.take_some(3, waiter), 0);
+    assert_eq!(lend(3), Some(0));
     assert_eq!(limiter.take_waiters(), [waiter]);
     limiter.release(4);
-    assert_eq!(limiter.take_some(32, waiter), 4);
+    assert_eq!(lend(32), Some(4));
 }
 
 #[test]
@@ -1126,7 +1124,7 @@ fn consumers_that_end_together_pass_nothing_to_each_other() {
             slots.reverse();
         }
         for slot in &slots {
-            group.call(|m, now, s, e| m.silence(Q, *slot, now, s, e));
+            group.call(|m, now, s, e| m.stop_deliveries(Q, *slot, now, s, e));
         }
         for slot in &slots {
             group.call(|m, now, s, e| m.release(Q, *slot, now, s, e));
@@ -1347,30 +1345,6 @@ fn late_requeue_of_a_message_that_has_returned_does_not_count() {
     group.consume(windowed(&link, 1, 1));
     let counts = Vec::from_iter(link.take().iter().map(|d| d.delivery_count));
     assert_eq!(counts, [None, Some(1), Some(2)]);
-}
-
-#[test]
-fn delivery_count_means_what_it_did_while_an_older_release_may_lead() {
-    let mut group = Group::new(Settings {
-        delivery_limit: Some(5),
-        count_deliveries: true,
-        ..Settings::default()
-    });
-    group.store.has_old_peers = true.into();
-    group.publish(1..2);
-    let link = FakeLink::new(1 << 20);
-    let logged = |group: &Group| group.replica.queue(Q).unwrap().returns.get(&1).copied();
-    let slot = group.consume(windowed(&link, 1, 1));
-    assert_eq!(logged(&group), None);
-    group.settle(Some(slot), (1, 1, 1), Settle::Requeue);
-    assert_eq!(logged(&group), Some(1));
-
-    group.next_leader();
-    let slot = group.consume(windowed(&link, 1, 1));
-    assert_eq!(group.claim(slot, &[1]), [Some(1)]);
-    group.go();
-    group.settle(Some(slot), (1, 1, 1), Settle::Requeue);
-    assert_eq!(logged(&group), Some(2));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The metadata state machine: the equivalent of RabbitMQ's metadata store, and the routing tables
 //! derived from it.
 //!
-//! [`Topology`] is the state. [`Topology::apply`] applies a [`Command`] and returns an [`Outcome`],
+//! [`Topology`] is the state. [`Command::apply`] applies a command to it and returns an [`Outcome`],
 //! which lists the changes that the caller must act on. Every node applies all commands in the same
 //! order. A connection validates an operation with the `check_` methods before it proposes the
 //! command, and applying it repeats the checks whose result may have changed. [`Topology::route`]
@@ -66,32 +66,31 @@ pub mod wording;
 pub use access::{
     AccessRequest, Actor, ExternalPermissions, HashingAlgorithm, INTERNAL_USER, PasswordHash,
     Permission, SALT_SIZE, TopicPermissions, User, UserLimits, UserPermissions,
-    with_external_permissions,
 };
 pub use budget::{Budget, Interruption};
-pub use codec::parameters::{SHOVEL_POSITION, ShovelId, is_reserved_parameter};
-pub use codec::restore_hold::{HOLD_POLICY, PAUSE_POLICY, RestoreHold, is_restore_policy};
+pub use codec::parameters::{ShovelId, is_reserved_parameter};
+pub use codec::restore_hold::{HOLD_POLICY, RestoreHold, is_restore_policy};
 pub use codec::{COMMAND_VERSION, DecodeError};
 pub use command::payloads::*;
-pub use command::{ChangeSession, Command, DelayChoices, NewExchange, NewQueue, QueueChoices};
+pub use command::{ChangeSession, Command, DelayChoices, QueueChoices};
 pub use compatibility::{Compatibility, QuorumRules};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
 pub use definitions::{
     DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, OMITTED_FIELD,
     RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections, arguments_from_json, arguments_to_json,
-    hide_exported, hide_passwords, keep_passwords, loses_password, plan_import, table_from_json,
+    hide_exported, hide_passwords, keep_passwords, loses_password, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, belongs_to_exchange, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};
 pub use history::is_history_queue;
 pub use like::LikePattern;
-pub use limits::{AllVhostLimits, VhostLimits};
+pub use limits::VhostLimits;
 pub use model::{
     Arguments, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,
     ExchangeInfo, ExchangePlugin, ExchangeType, ForgottenNode, Formed, HaMode, Key, Name, NodeInfo,
-    NodeState, Overflow, OwnerId, PluginType, QueueId, QueueInfo, QueueType, Resource,
-    ResourceKind, strip_cr_lf,
+    NodeState, Overflow, OwnerId, QueueId, QueueInfo, QueueType, Resource, ResourceKind,
+    strip_cr_lf,
 };
 pub use ops::arguments::{check_consume_arguments, check_consumer_of, takes_queue_argument};
 pub use ops::exchanges::{EVENT_EXCHANGE, LOG_EXCHANGE, check_not_default};
@@ -108,8 +107,8 @@ pub use placement::moves::{
 };
 pub use placement::{
     ADMISSIONS_MAX, Given, InitialMember, MemberRules, NodePlacement, PLACED_DURABLE,
-    PLACED_TRANSIENT, PLACEMENT_VERSION, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass,
-    ReplicaRequest, ReplicaState,
+    PLACED_TRANSIENT, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass, ReplicaRequest,
+    ReplicaState,
 };
 pub use policy::{ApplyTo, Policy, QueueClass, parse_max_age, policy_keys};
 pub use refusal::{Refusal, RefusalCause};

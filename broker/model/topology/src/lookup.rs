@@ -148,9 +148,9 @@ impl VHost {
         self.protected_from_deletion
     }
 
-    /// Its limits on connections and queues.
+    /// Its limits.
     pub fn limits(&self) -> VhostLimits {
-        self.limits.counts
+        self.limits
     }
 
     /// Number of queues.
@@ -168,12 +168,6 @@ impl VHost {
     /// The queues in no particular order.
     pub fn unsorted_queues(&self) -> impl Iterator<Item = &Arc<QueueInfo>> {
         self.queues.iter()
-    }
-
-    /// The names of all queues and exchanges, in no particular order.
-    pub fn resource_names(&self) -> impl Iterator<Item = &Name> {
-        let exchanges = self.exchanges.iter().map(|entry| &entry.info.name);
-        self.queues.iter().map(|queue| &queue.name).chain(exchanges)
     }
 
     /// The exchanges in the order of their names.

@@ -20,7 +20,8 @@ use leveret_config::Protocol;
 use leveret_net::worker;
 use leveret_node::Node;
 use leveret_node::scheduler::TrafficMeter;
-use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
+use leveret_node::session::{Lifecycle, ProtocolConnection, Reading};
+use leveret_stats::Flow;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -119,8 +120,8 @@ pub(super) struct Start {
 
 impl Start {
     pub fn now(node: &Node, protocol: Protocol) -> Start {
-        let service = node.sessions().protocols().service(protocol.carried());
-        let timeout = service
+        let settings = node.sessions().protocols().of(protocol.carried());
+        let timeout = settings
             .login_timeout_ms
             .or(node.configuration().net.handshake_timeout_ms);
         Start {

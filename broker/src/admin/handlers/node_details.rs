@@ -1,6 +1,4 @@
 //! Collects the details of nodes, here and from the peers.
-//!
-//! A node of an earlier release cannot decode the query, and gives no answer.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +40,8 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
         .map(|mechanism| mechanism.name());
     let mechanisms = mechanisms.chain(anonymous.map(|_| "ANONYMOUS"));
     details.mechanisms = mechanisms.map(str::to_owned).collect();
-    details.tags = config.node_tags.to_pairs().into_iter().collect();
-    details.cluster_tags = config.cluster_tags.to_pairs().into_iter().collect();
+    details.tags = config.node.tags.to_pairs().into_iter().collect();
+    details.cluster_tags = config.cluster.tags.to_pairs().into_iter().collect();
     details.path_prefix.clone_from(&config.management.path);
     let (view, own_id) = (node.admin().overview(), node.admin().peers().own_id());
     let peers = view.nodes().into_iter();

@@ -68,11 +68,11 @@ pub fn list(node: &Node, request: &Request) -> Result {
         "description" => json!(vhost.description()),
         "tags" => json!(vhost.tags()),
         "default_queue_type" => {
-            let (version, behaviour) = (node.base().rabbitmq_version(), node.base().behaviour());
+            let version = node.base().rabbitmq_version();
             json!(leveret_management::shown_queue_type(
                 vhost,
                 version,
-                behaviour.defaults_to_quorum
+                node.configuration().queues.defaults_to_quorum
             ))
         }
         "protected_from_deletion" => json!(vhost.protected_from_deletion()),
@@ -94,16 +94,14 @@ pub fn clear_limits(node: &Node, request: &Request) -> Result {
 
 pub fn list_limits(node: &Node, request: &Request) -> Result {
     let topology = node.topology();
-    let limits = |vhost: &VHost| json!(vhost.all_limits()).to_string();
+    let limits = |vhost: &VHost| json!(vhost.limits()).to_string();
     if request.flag("global") {
-        let limited = topology
-            .vhosts()
-            .filter(|vhost| !vhost.all_limits().is_empty());
+        let limited = topology.vhosts().filter(|vhost| !vhost.limits().is_empty());
         let limited = limited.map(|vhost| vec![json!(vhost.name()), json!(limits(vhost))]);
         return rows(&["vhost", "limits"], limited.collect());
     }
     let vhost = expect_vhost(&topology, request.vhost())?;
-    match vhost.all_limits().is_empty() {
+    match vhost.limits().is_empty() {
         true => rows(&["vhost", "limits"], Vec::new()),
         false => Ok(Output::Value(limits(vhost)).into()),
     }

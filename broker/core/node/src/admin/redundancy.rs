@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
-use leveret_topology::{Moves, QueueId};
+use leveret_topology::QueueId;
 
 use super::{Admin, GroupCheck, StopRisk, Verdict};
 
@@ -68,11 +67,7 @@ impl Admin {
     }
 
     /// Returns the queues that lack replicas, after waiting up to `timeout` for those that move.
-    /// Before the cluster can move queues, each has what its release has given it.
     fn await_requested_replicas(&self, timeout: Duration) -> BTreeSet<QueueId> {
-        if !ClusterFeature::QueueMoves.is_on(&self.base) {
-            return BTreeSet::new();
-        }
         let begun = leveret_host::now();
         let mut lacking = Vec::from_iter(self.base.topology().queues().map(|queue| queue.id));
         loop {
@@ -81,7 +76,7 @@ impl Admin {
                 let topology = self.base.topology();
                 let queues = slice.iter().filter_map(|id| topology.queue_by_id(*id));
                 for queue in queues.filter(|queue| topology.lacks_replicas(queue)) {
-                    is_moving |= Moves::of(&topology).wishes.contains_key(&queue.id);
+                    is_moving |= topology.moves().wishes.contains_key(&queue.id);
                     lacking.push(queue.id);
                 }
             }

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::{Command, Name, NewQueue, Pattern, Refusal, SetPolicy, setting};
+use leveret_topology::{
+    Command, DeclareQueue, Name, Pattern, QuorumRules, Refusal, SetPolicy, setting,
+};
 
 use crate::MetadataLog;
 
@@ -18,19 +20,7 @@ impl MetadataLog {
     /// the number of objects that may be created before the command is applied.
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_not_reserved()?;
-        self.check_features(command)?;
-        if !ClusterFeature::PcrePatterns.is_on(&self.base)
-            && let Some(pattern) = command.pcre_pattern()
-        {
-            self.base.require_version(
-                ClusterFeature::PcrePatterns.since(),
-                &format!("the pattern '{pattern}'"),
-            )?;
-        }
-        if matches!(command, Command::SetCallView { .. }) {
-            self.base
-                .require_version(ClusterFeature::CallView.since(), "the view of calls")?;
-        }
+        self.check_arguments(command)?;
         if let Command::SetPolicy(set) = command {
             let version = self.base.cluster_version();
             self.base
@@ -41,28 +31,11 @@ impl MetadataLog {
         self.rules.check_count_limits(&self.base, command, pending)
     }
 
-    /// Checks the exchange types, selectors, policy keys and queue arguments that earlier releases
-    /// lack.
-    pub(super) fn check_features(&self, command: &Command) -> Result<(), Refusal> {
-        let version = self.base.cluster_version();
-        if matches!(command, Command::DeclareQueue(declare) if declare.restores_rabbitmq_43()) {
-            let since = ClusterFeature::RabbitMq43Queues.since();
-            self.base
-                .require_version(since, "a queue that behaves as in RabbitMQ 4.3")?;
-        }
-        if matches!(command, Command::DeclareSuperStream(_)) {
-            self.base
-                .require_version(ClusterFeature::StreamProtocol.since(), "a super stream")?;
-        }
-        if let Command::Bind(bind) = command
-            && !ClusterFeature::LongSelectors.is_on(&self.base)
-            && self.base.topology().has_long_selector(bind)
-        {
-            let version = ClusterFeature::LongSelectors.since();
-            self.base.require_version(version, "so long a selector")?;
-        }
-        command.check_plugin_version(version)?;
-        command.check_dispatch(&self.base.topology(), version)
+    /// Checks the queue arguments and policy keys that the state machine accepts with any value.
+    pub(super) fn check_arguments(&self, command: &Command) -> Result<(), Refusal> {
+        let topology = self.base.topology();
+        command.check_deduplication(&topology)?;
+        command.check_dispatch(&topology)
     }
 
     /// The virtual host that a command would create.
@@ -99,17 +72,18 @@ impl MetadataLog {
             )));
         }
         if let Command::DeclareQueue(declare) = command
-            && let Some(count) = declare.initial_replicas(self.base.config.quorum_replicas)
-            && ClusterFeature::InitialClusterSize.is_on(&*self.base.topology())
+            && let Some(count) =
+                declare.initial_replicas(self.base.config.cluster.placement.quorum_replicas)
+            && self.queues.is_replicated()
         {
             let mut declare = self.with_defaults(declare.clone());
             declare.choices.initial_replicas = Some(count);
             return Cow::Owned(Command::DeclareQueue(declare));
         }
-        let behaviour = &self.base.config.behaviour;
+        let config = &self.base.config;
         if let Command::DeclareQueue(declare) = command
-            && (behaviour.rabbitmq_4
-                || behaviour.defaults_to_quorum
+            && (config.compatibility().quorum_rules != QuorumRules::RabbitMq3
+                || config.queues.defaults_to_quorum
                 || declare.restores_rabbitmq_43())
         {
             return Cow::Owned(Command::DeclareQueue(self.with_defaults(declare.clone())));
@@ -123,7 +97,7 @@ impl MetadataLog {
         };
         match declare.with_delay_group(group) {
             Some(mut declare) => {
-                if declare.auto_delete && ClusterFeature::EndingQueues.is_on(&self.base) {
+                if declare.auto_delete {
                     declare.choices.outlives_bindings = true;
                 }
                 Cow::Owned(Command::DeclareExchange(declare))
@@ -133,7 +107,7 @@ impl MetadataLog {
     }
 
     /// Applies `default_queue_type` and `leveret.compatibility`.
-    fn with_defaults(&self, mut declare: NewQueue) -> NewQueue {
+    fn with_defaults(&self, mut declare: DeclareQueue) -> DeclareQueue {
         if self.base.compatibility().has_lenient_arguments {
             declare.accept_as_rabbitmq_4();
         }
@@ -145,20 +119,16 @@ impl MetadataLog {
         let fits = declare.durable && !declare.auto_delete && declare.exclusive_owner.is_none();
         let has_type =
             of_vhost.is_some() || declare.arguments.contains(setting::QUEUE_TYPE.argument);
-        if self.base.config.behaviour.defaults_to_quorum && fits && !has_type {
+        if self.base.config.queues.defaults_to_quorum && fits && !has_type {
             declare
                 .arguments
                 .insert(setting::QUEUE_TYPE.argument, "quorum");
         }
         if self.base.declares_rabbitmq_4() {
             declare.choices.rabbitmq_4.get_or_insert(true);
-            if ClusterFeature::StrictPolicies.is_on(&self.base) {
-                declare.choose_strict_policies();
-            }
+            declare.choose_strict_policies();
         }
-        if ClusterFeature::RabbitMq43Queues.is_on(&self.base) {
-            declare.choose_rabbitmq_43(self.base.config.compatibility().quorum_rules);
-        }
+        declare.choose_rabbitmq_43(self.base.config.compatibility().quorum_rules);
         declare
     }
 
@@ -231,7 +201,7 @@ mod tests {
         config.node.data_dir = dir.path().to_owned();
         let (node, _) = crate::startup::start_test_node(
             config,
-            std::sync::Arc::new(leveret_storage::disk::RealDisk),
+            std::sync::Arc::new(leveret_storage::disk::HostDisk),
         )
         .unwrap();
         let set = SetPolicy {

@@ -1,11 +1,10 @@
 //! Applies the committed commands and the snapshots of a cluster's metadata group.
 
-use leveret_bytes::ClusterFeature;
 use leveret_queue::SessionId;
 use leveret_replication::Tenants;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::Applied;
-use leveret_topology::{Moves, Refusal, Topology, Unfinished};
+use leveret_topology::{Refusal, Topology, Unfinished};
 
 use super::lost_groups::LostGroup;
 use super::slices::slice_objects;
@@ -22,8 +21,8 @@ impl MetadataHost for MetadataLog {
         self.base.topology().snapshot()
     }
 
-    fn frozen(&self) -> Option<leveret_topology::FrozenTopology> {
-        Some(self.base.topology().freeze())
+    fn frozen(&self) -> leveret_topology::FrozenTopology {
+        self.base.topology().freeze()
     }
 
     fn apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
@@ -52,7 +51,6 @@ impl MetadataHost for MetadataLog {
 
     fn take_over(&self, index: u64, topology: Topology, sessions: &Applied) {
         self.replace_topology(index, topology);
-        self.allow_batches_if_finalized();
         if let Some(cluster) = self.cluster() {
             // This must precede waking the requests that wait for a queue: a snapshot creates no
             // queues in the groups, so the current leader would not find them.
@@ -100,7 +98,7 @@ impl MetadataLog {
             .is_some_and(|cluster| cluster.groups.session_id() == numbered.session);
         let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
         let lost = LostGroup::of(&numbered.command, &topology);
-        let revision = Moves::of(&topology).revision;
+        let revision = topology.moves().revision;
         let (mut result, rest) =
             match Unfinished::begin(&numbered.command, &mut topology, index, slice_objects()) {
                 Ok((outcome, rest)) => (Ok(outcome), rest),
@@ -108,7 +106,7 @@ impl MetadataLog {
             };
         let moving = self
             .cluster()
-            .filter(|_| Moves::of(&topology).revision != revision);
+            .filter(|_| topology.moves().revision != revision);
         let switches = moving.map(|cluster| {
             let changed = result.iter().flat_map(|outcome| &outcome.queues_changed);
             cluster
@@ -146,9 +144,6 @@ impl MetadataLog {
         if let Ok(outcome) = &result {
             self.close_affected_connections(&numbered.command, outcome);
         }
-        if numbered.command.cluster_version().is_some() {
-            self.allow_batches_if_finalized();
-        }
         let is_accepted = result.is_ok();
         if let Some(cluster) = self.cluster() {
             cluster
@@ -157,17 +152,6 @@ impl MetadataLog {
                 .applied(index, numbered.session, numbered.number, result);
         }
         is_accepted
-    }
-
-    /// Lets this node's commands share entries if every member can read such entries.
-    fn allow_batches_if_finalized(&self) {
-        let version = self.base.topology().cluster_version();
-        if let Some(cluster) = self
-            .cluster()
-            .filter(|_| ClusterFeature::MetadataBatches.is_in(version))
-        {
-            cluster.groups.proposals().allow_batches();
-        }
     }
 
     /// Replaces the topology with that of a checkpoint or a peer's snapshot. `index` is the last

@@ -28,7 +28,6 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 pub(crate) use self::checkpoint::replay;
 pub(crate) use self::compaction::Pages;
-pub use self::submit::Submitted;
 use super::follow_up::FollowUp;
 
 struct State {
@@ -228,16 +227,5 @@ impl QueueGroup {
     /// Runs `work` on the queue machine under the group's lock.
     pub(crate) fn with_machine<R>(&self, work: impl FnOnce(&mut Machine) -> R) -> R {
         work(&mut self.state.lock().machine)
-    }
-
-    /// Releases entry buffers that only a few messages keep in memory.
-    pub fn unpin(&self) {
-        let mut queues: Vec<QueueId> = {
-            let state = self.state.lock();
-            state.machine.queues().map(|q| q.id()).collect()
-        };
-        while !queues.is_empty() {
-            self.state.lock().machine.unpin(&mut queues);
-        }
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use leveret_bytes::ClusterFeature;
 use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::{GroupId, Notify};
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, DeadLetter};
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Command, Outcome, QueueId, QueueInfo, Refusal};
@@ -63,13 +63,12 @@ impl<'a> GroupMember<'a> {
     /// Whether a majority confirms that this node leads the group. It blocks for a round trip, so
     /// runtime threads must not call it.
     pub(crate) fn is_confirmed_leader(self) -> bool {
-        let (Some(runtime), Some(raft)) = (self.cluster.rpc.runtime(), self.member.raft.get())
-        else {
+        let Some(raft) = self.member.raft.get() else {
             return false;
         };
         let term = raft_term(self.replica().leader_term());
         let (sender, outcome) = crossbeam_channel::bounded(1);
-        leveret_host::spawn_on(runtime, async move {
+        leveret_host::spawn_on(self.cluster.rpc.runtime(), async move {
             // The caller may have timed out.
             let _ = sender.send(raft.confirm_leadership(term).await);
         });
@@ -84,7 +83,11 @@ impl<'a> GroupMember<'a> {
 
     /// Hands a submission to the session, which wakes `outbox` when it is committed.
     #[inline]
-    pub(super) fn submit(self, submission: Submission<'_>, outbox: &Arc<Outbox>) -> Receipt {
+    pub(super) fn send_to_leader(
+        self,
+        submission: Submission<'_>,
+        outbox: &Arc<Outbox>,
+    ) -> Receipt {
         let Submission {
             entry,
             settles,
@@ -239,7 +242,7 @@ impl Queues {
             replica.restart_expiry(id, self.base.now_ms());
         }
         let is_pinned = self.base.topology().is_pinned(&queue);
-        match replica.prepare_delete_unless(is_pinned, id, self.base.now_ms()) {
+        match replica.prepare_delete(id, is_pinned, self.base.now_ms()) {
             DeleteStep::Propose => {}
             DeleteStep::AwaitCommit => return,
             DeleteStep::End if ClusterFeature::KeptMessages.is_on(&self.base) => {
@@ -266,14 +269,14 @@ impl Queues {
         cluster
             .groups
             .proposals()
-            .submit_once(&Command::DeleteQueue(delete), Box::new(on_done));
+            .propose_once(&Command::DeleteQueue(delete), Box::new(on_done));
     }
 
     /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks
     /// for one.
     fn finish_delete(&self, group: Arc<ReplicatedGroup>, id: u64) {
         if !group.delete_finished(id, self.base.now_ms())
-            && let Some(runtime) = self.cluster().and_then(|cluster| cluster.rpc.runtime())
+            && let Some(runtime) = self.cluster().map(|cluster| cluster.rpc.runtime())
         {
             leveret_host::spawn_on(runtime, async move {
                 tokio::time::sleep(DELETE_RETRY_DELAY).await;

@@ -4,7 +4,6 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use leveret_bytes::DataFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, raft_term};
@@ -38,7 +37,7 @@ pub(crate) struct Endpoints {
 }
 
 /// Implements the replication crate's transport and host traits. The groups own it, so it is built
-/// before them, and refers to them weakly. The cell is empty until a node adopts the groups.
+/// before them, and refers to them weakly. The cell is empty until the parts are built.
 #[derive(Default)]
 pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>, PackedSenders, Arc<Forwarding>);
 
@@ -102,14 +101,13 @@ impl ClusterTransport {
             return;
         }
         let mut head = encode_epoch(from);
-        head.extend_from_slice(&to.incarnation.to_le_bytes());
+        head.extend_from_slice(&to.boot.to_le_bytes());
         let packing = Packing {
             queue: sequence.unwrap_or(0),
             is_stream,
             has_replica: true,
         };
         if reply.is_worth_packing(packing)
-            && DataFeature::PackedDeliveries.is_on(&ends.base)
             && self.1.send(
                 &ends.rpc,
                 (to.node, group, sequence),
@@ -133,18 +131,8 @@ fn has_other_voters(raft: &NodeGroup) -> bool {
 impl GroupTransport for ClusterTransport {}
 
 impl Transport for ClusterTransport {
-    fn has_credit_pools(&self) -> bool {
-        // Unlike the cluster's version, the data version needs no lock.
-        self.ends()
-            .is_some_and(|ends| DataFeature::CreditPools.is_on(&ends.base))
-    }
-
     fn forwarding(&self) -> Arc<Forwarding> {
         Arc::clone(&self.2)
-    }
-
-    fn takes_early_acks(&self) -> bool {
-        self.has_credit_pools()
     }
 
     fn send(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
@@ -173,12 +161,11 @@ impl Transport for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let (Some(runtime), Some(session)) = (ends.rpc.runtime(), ends.groups.session(group))
-        else {
+        let Some(session) = ends.groups.session(group) else {
             return false;
         };
         let session = Arc::clone(session);
-        leveret_host::spawn_on(runtime, async move { session.resume_sending() });
+        leveret_host::spawn_on(ends.rpc.runtime(), async move { session.resume_sending() });
         true
     }
 }
@@ -250,20 +237,10 @@ impl GroupHost for ClusterTransport {
         group: GroupId,
         from: Leader,
         queue: QueueId,
+        is_stream: bool,
         reply: FromLeader,
     ) {
-        self.send_to_session(to, (group, Some(queue)), from, reply, false);
-    }
-
-    fn deliver_stream(
-        &self,
-        to: SessionId,
-        group: GroupId,
-        from: Leader,
-        queue: QueueId,
-        reply: FromLeader,
-    ) {
-        self.send_to_session(to, (group, Some(queue)), from, reply, true);
+        self.send_to_session(to, (group, Some(queue)), from, reply, is_stream);
     }
 
     fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8) {
@@ -272,7 +249,7 @@ impl GroupHost for ClusterTransport {
             if let Some(session) = ends.groups.session(group) {
                 session.pause_publishers(queue, pause_ms);
             }
-        } else if DataFeature::RemoteThrottling.is_on(&ends.base) {
+        } else {
             let body = [&queue.to_le_bytes()[..], &[pause_ms]].concat();
             ends.rpc.push(node, kind::THROTTLE, group, body, None);
         }
@@ -314,8 +291,7 @@ impl GroupHost for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let (Some(runtime), Some(mirrored)) = (ends.rpc.runtime(), ends.groups.mirrored(group))
-        else {
+        let Some(mirrored) = ends.groups.mirrored(group) else {
             return false;
         };
         let Some(raft) = mirrored.raft.get().filter(|raft| has_other_voters(raft)) else {
@@ -323,7 +299,7 @@ impl GroupHost for ClusterTransport {
         };
         let (state, base) = (Arc::clone(&mirrored.group), Arc::clone(&ends.base));
         let term = raft_term(leader.term);
-        leveret_host::spawn_on(runtime, async move {
+        leveret_host::spawn_on(ends.rpc.runtime(), async move {
             while !raft.confirm_leadership(term).await {
                 // The sessions resend their reads to the next leader.
                 if raft.role() == Role::Stopped || state.leader() != Some(leader) {
@@ -359,7 +335,7 @@ impl GroupHost for ClusterTransport {
 
     fn round_trip(&self, node: u64) -> std::time::Duration {
         let ends = self.ends().filter(|ends| node != ends.groups.id());
-        let timing = ends.and_then(|ends| ends.rpc.peers()?.timings().nodes.remove(&node));
+        let timing = ends.and_then(|ends| ends.rpc.peers().timings().nodes.remove(&node));
         timing.unwrap_or_default().round_trip
     }
 
@@ -378,12 +354,11 @@ impl GroupHost for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let (Some(runtime), Some(mirrored)) = (ends.rpc.runtime(), ends.groups.mirrored(group))
-        else {
+        let Some(mirrored) = ends.groups.mirrored(group) else {
             return false;
         };
         let state = Arc::clone(&mirrored.group);
-        leveret_host::spawn_on(runtime, async move { state.pump() });
+        leveret_host::spawn_on(ends.rpc.runtime(), async move { state.pump() });
         true
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
+use leveret_host::blocking::run_blocking;
 use leveret_protocol::ReplyCode;
-use leveret_replication::blocking::run_blocking;
-use leveret_topology::{OwnerId, QueueId};
+use leveret_topology::OwnerId;
 
 use super::{ClientSession, Fault, SessionChannel, events};
 use crate::clients::outbox::ChannelReport;
@@ -86,14 +86,14 @@ impl ClientSession {
         events::channel_created(&self.base, &info, number);
         self.base.connections().set_channels(&info, open + 1);
         self.counts.channels_opened += 1;
-        self.places += super::REQUEST_FAN_OUT;
+        self.fan_out += super::REQUEST_FAN_OUT;
         Ok(channel)
     }
 
     /// Gives a new AMQP 0-9-1 channel the `default_consumer_prefetch`. The broker's own clients
     /// choose their prefetch themselves.
     pub fn set_default_prefetch(&mut self, channel: &mut SessionChannel) {
-        let prefetch = self.base.config.default_prefetch;
+        let prefetch = self.base.config.queues.default_prefetch;
         let is_own = self
             .info
             .as_ref()
@@ -144,29 +144,6 @@ impl ClientSession {
         let _ = requester.send((self.id, reports));
     }
 
-    /// Returns the channels whose oldest delivery has exceeded its queue's timeout. This keeps a
-    /// released interface; the driver has its own check.
-    pub fn timed_out_channels<C: BorrowMut<SessionChannel>>(
-        &mut self,
-        channels: &Channels<C>,
-    ) -> Vec<(u16, Fault)> {
-        let now_s = self.base.uptime_s();
-        // The queue's setting overrides the configuration, even if it is longer (RabbitMQ 3.12).
-        let timeout_of = |queue| {
-            let topology = self.base.topology();
-            let queue = topology.queue_by_id(QueueId(queue));
-            let own = queue.and_then(|queue| queue.settings.consumer_timeout_ms);
-            own.or(self.base.config.queues.consumer_timeout_ms)
-        };
-        let timed_out = |channel: &SessionChannel| {
-            let (tag, timeout_ms) = channel.timed_out_delivery(now_s, timeout_of)?;
-            let number = channel.number();
-            let holder = channel.holder_names(self, tag, None);
-            Some((number, self.timeout_fault(&holder, number, tag, timeout_ms)))
-        };
-        each(channels).filter_map(timed_out).collect()
-    }
-
     /// Ends the session: requeues its unacknowledged deliveries and deletes its exclusive queues.
     pub fn release<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
         // A proposal in flight may declare one more exclusive queue.
@@ -207,9 +184,9 @@ impl ClientSession {
         run_blocking(
             each(channels).map(SessionChannel::release_bytes).sum(),
             || {
-                // Pause all consumers first, so that requeued messages do not go to another consumer of
-                // this connection.
-                each(channels).for_each(|channel| channel.pause_consumers(self));
+                // Stop all consumers first, so that requeued messages do not go to another consumer
+                // of this connection.
+                each(channels).for_each(|channel| channel.stop_deliveries(self));
                 for mut channel in channels.iter_mut().filter_map(Option::take) {
                     C::borrow_mut(&mut channel).release(self);
                     self.counts.channels_closed += 1;

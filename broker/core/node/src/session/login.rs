@@ -6,10 +6,10 @@ use std::sync::Arc;
 use leveret_net::ConnectionSlot;
 use leveret_protocol::ReplyCode;
 use leveret_stats::ProtocolName;
-use leveret_topology::{INTERNAL_USER, Name, Topology};
+use leveret_topology::{Actor, INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, RefusedStep, events};
-use crate::clients::connections::{Fact, Traffic, service_of};
+use crate::clients::connections::{Fact, Traffic, listener_of};
 use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
@@ -178,7 +178,7 @@ impl ClientSession {
             .ok_or("the connection has already logged in")?;
         let login = self
             .protocols()
-            .anonymous_login(service_of(opening.protocol).protocol());
+            .anonymous_login(listener_of(opening.protocol));
         let (user, password) = login.ok_or("anonymous logins are turned off")?;
         let is_confined = self
             .base
@@ -238,9 +238,9 @@ impl ClientSession {
             self.note_outcome(RefusedStep::Login, (peer.peer.ip(), &user, ""), error);
             self.base
                 .logins()
-                .tried(protocol, peer.peer.ip(), &user, error.is_none());
+                .tried(protocol.family(), peer.peer.ip(), &user, error.is_none());
         }
-        self.session.impersonator = outcome.map_err(|why| {
+        self.principal.impersonator = outcome.map_err(|why| {
             tracing::warn!(connection = peer.name(), mechanism, "login refused: {why}");
             let text = format!(
                 "Login was refused using authentication mechanism {mechanism}. For details see \
@@ -389,12 +389,12 @@ impl ClientSession {
         tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
         events::connection_created(&self.base, &info);
         self.usage = Some(self.parts.usages.of(&vhost));
-        self.session.user = user;
-        self.session.vhost = vhost;
-        self.session.client_id = negotiated.client_id.map(String::from);
-        self.session.cancel_notify = negotiated.cancel_notify;
-        self.session.blocked_notify = negotiated.blocked_notify;
-        self.session.ignores_alarms = info.for_http;
+        self.principal.user = user;
+        self.principal.vhost = vhost;
+        self.principal.client_id = negotiated.client_id.map(String::from);
+        self.principal.cancel_notify = negotiated.cancel_notify;
+        self.principal.blocked_notify = negotiated.blocked_notify;
+        self.principal.ignores_alarms = info.for_http;
         self.set_alarm(self.alarms().reason());
         self.load_vhost_block();
         if protocol.label() != ProtocolName::AMQP_0_9_1.label() {
@@ -430,16 +430,20 @@ impl ClientSession {
                 OpenError::Unavailable(fault)
             }
         };
+        // The session has no user yet.
+        let may_enter = |client: &ClientSession, topology: &Topology| {
+            let actor = Actor::named(user, client.external_permissions(user));
+            topology.check_vhost_access(&actor, vhost)
+        };
         if self.external.is_some() {
-            self.authorized(|client| client.base.topology().check_vhost_access(user, vhost))
+            self.authorized(|client| may_enter(client, &client.base.topology()))
                 .map_err(denied)?;
         }
         // Use one read guard for both checks. A second guard could deadlock behind a writer that
         // waits for the first.
         let (topology, connections) = (self.base.topology(), self.base.connections());
         // The virtual host or a stored user may have been deleted since a backend's decision.
-        self.with_known_decisions(|| topology.check_vhost_access(user, vhost))
-            .map_err(|refusal| denied(refusal.into()))?;
+        may_enter(self, &topology).map_err(|refusal| denied(refusal.into()))?;
         crate::metadata::restore_hold::check_not_held(&topology, vhost)?;
         let tenant = self.tenant(&topology, info);
         connections.insert_if(Arc::clone(info), |tally| {

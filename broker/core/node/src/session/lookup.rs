@@ -3,25 +3,12 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
-use leveret_topology::{Actor, Binding, Destination, Permission, QueueInfo, Refusal, Resource};
+use leveret_topology::{Binding, Destination, Permission, QueueInfo, Refusal, Resource};
 
 use super::{ClientSession, Fault};
 use crate::QueueReports;
 
 impl ClientSession {
-    /// Checks that the cluster has version 6, which `feature` needs.
-    pub fn require_v6(&self, feature: &str) -> Result<(), Fault> {
-        Ok(self
-            .base
-            .require_version(ClusterFeature::Originals.since(), feature)?)
-    }
-
-    /// Whether quorum queues count failed deliveries and keep annotations, which needs version 7.
-    pub fn keeps_amendments(&self) -> bool {
-        leveret_queue::Store::keeps_amendments(&**self.base.bodies())
-    }
-
     /// Whether the client is a shovel or a federation link of this process. Its messages keep their
     /// originals in both directions.
     #[inline]
@@ -31,7 +18,7 @@ impl ClientSession {
 
     /// Whether the node adds a timestamp to the properties of each published message.
     pub fn adds_timestamps(&self) -> bool {
-        self.base.config.behaviour.timestamp.is_some()
+        self.base.config.interceptors.timestamp.is_some()
     }
 
     /// The name of this node.
@@ -48,8 +35,8 @@ impl ClientSession {
     pub fn check_exchange(&mut self, name: &str) -> Result<(), Fault> {
         self.await_metadata()?;
         self.authorized(|client| {
-            let (topology, vhost) = (client.base.topology(), &client.session.vhost);
-            let actor = Actor::new(&client.session.user, client.id);
+            let (topology, vhost) = (client.base.topology(), &client.principal.vhost);
+            let actor = client.actor(&[]);
             let exchange = Resource::exchange(vhost, name);
             topology.check_permission(&actor, exchange, Permission::Write)?;
             match topology.expect_exchange(vhost, name)?.internal {
@@ -67,7 +54,7 @@ impl ClientSession {
         Ok(Arc::clone(
             self.base
                 .topology()
-                .expect_queue(&self.session.vhost, name)?,
+                .expect_queue(&self.principal.vhost, name)?,
         ))
     }
 
@@ -86,7 +73,7 @@ impl ClientSession {
         self.await_metadata()?;
         let topology = self.base.topology();
         let mut bindings = topology
-            .expect_vhost(&self.session.vhost)?
+            .expect_vhost(&self.principal.vhost)?
             .bindings_to(destination);
         bindings.retain(|binding| binding.id.source.as_str() == source);
         Ok(bindings)

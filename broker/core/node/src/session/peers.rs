@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::pace::Timings;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;
@@ -45,7 +44,7 @@ impl Peers {
             .member()
             .map(|cluster| cluster.groups.session_id())
         {
-            Some(process) => OwnerId::of_node(process.node, process.incarnation, number),
+            Some(process) => OwnerId::of_node(process.node, process.boot, number),
             None => OwnerId::of_node(0, self.base.now_ms(), number),
         }
     }
@@ -64,15 +63,13 @@ impl Peers {
 
     /// The measured syncs and round trips of the cluster.
     pub(super) fn timings(&self) -> Timings {
-        let peers = self.mode.member().and_then(|cluster| cluster.rpc.peers());
+        let peers = self.mode.member().map(|cluster| cluster.rpc.peers());
         peers.map(|peers| peers.timings()).unwrap_or_default()
     }
 
     /// Asks the other nodes to answer if they have quiet clients.
     pub(super) fn ask_for_quiet_clients(&self) {
-        if let Some(cluster) = self.mode.member()
-            && DataFeature::QuietClients.is_on(&self.base)
-        {
+        if let Some(cluster) = self.mode.member() {
             for node in cluster.rpc.others() {
                 cluster.rpc.send_quiet_clients(node, QuietClients::Poll);
             }

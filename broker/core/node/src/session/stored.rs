@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
+use leveret_storage::Location;
 use leveret_topology::{
     Binding, Command, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
     SessionChange, StoredMessage, StoredSession, StoredState, Will, check_exclusive_access,
 };
 
-use super::{ClientSession, Fault, Location};
+use super::{ClientSession, Fault};
 use crate::clients::pending_reply::{Answer, Question};
 
 /// How long a claim lets the session's connection end by itself. A client that reconnects at once
@@ -58,18 +59,22 @@ pub(super) struct Claimed {
 
 impl ClientSession {
     pub(super) fn stored_id(&self) -> Name {
-        self.session.client_id.as_deref().unwrap_or_default().into()
+        self.principal
+            .client_id
+            .as_deref()
+            .unwrap_or_default()
+            .into()
     }
 
     fn read_stored<R: Default>(&self, read: impl FnOnce(&StoredState) -> R) -> R {
         let topology = self.base.topology();
-        let vhost = topology.vhost(&self.session.vhost);
+        let vhost = topology.vhost(&self.principal.vhost);
         vhost.map(|it| read(it.stored())).unwrap_or_default()
     }
 
     /// The stored session of the connection's client id, whichever connection has it.
     pub fn any_stored_session(&self) -> Option<Arc<StoredSession>> {
-        self.read_stored(|it| it.session(self.session.client_id.as_ref()?).cloned())
+        self.read_stored(|it| it.session(self.principal.client_id.as_ref()?).cloned())
     }
 
     /// The stored session, while this connection has it.
@@ -83,7 +88,7 @@ impl ClientSession {
         change: impl FnOnce() -> SessionChange,
     ) -> Result<Option<Location>, Fault> {
         let (vhost, id, now_ms) = (
-            self.session.vhost.clone(),
+            self.principal.vhost.clone(),
             self.stored_id(),
             self.queue_time_ms(),
         );
@@ -190,17 +195,10 @@ impl ClientSession {
             queues,
             progress: Vec::new(),
         });
-        let (is_clean, is_conditional) = (
-            claim.is_clean,
-            ClusterFeature::ConditionalClaims.is_on(&self.base),
-        );
-        let result = self.change_stored(|| match is_conditional {
-            true => SessionChange::ClaimFrom {
-                previous,
-                session,
-                is_clean,
-            },
-            false => SessionChange::Claim { session, is_clean },
+        let result = self.change_stored(|| SessionChange::ClaimFrom {
+            previous,
+            session,
+            is_clean: claim.is_clean,
         });
         // Another claim came first. The protocol decides again whether this one is outdated, and
         // the new owner gets no further time to say goodbye.
@@ -223,7 +221,7 @@ impl ClientSession {
         if let Some(will) = &claim.will {
             self.check_message(&will.exchange, &will.message)?;
         }
-        let vhost = self.session.vhost.clone();
+        let vhost = self.principal.vhost.clone();
         let id = self.stored_id();
         let previous = self.any_stored_session();
         let will_bytes = |will: Option<&Will>| will.map_or(0, |it| it.message.bytes());
@@ -296,7 +294,7 @@ impl ClientSession {
     pub fn check_message(&mut self, exchange: &str, message: &StoredMessage) -> Result<(), Fault> {
         self.check_body_size(message.body.len() as u64)?;
         self.await_metadata()?;
-        let (vhost, key) = (self.session.vhost.clone(), message.key.as_bytes());
+        let (vhost, key) = (self.principal.vhost.clone(), message.key.as_bytes());
         self.check(|topology, actor| {
             topology
                 .check_publish(actor, &vhost, exchange, key)
@@ -324,7 +322,7 @@ impl ClientSession {
             let dropped = self.read_stored(StoredState::dropped_retained);
             let (topology, mut kept) = (self.base.topology(), retained.to_vec());
             let tenant = self.own_tenant(&topology);
-            let limits = topology.retained_share(&self.session.vhost, tenant, limits, &mut kept);
+            let limits = topology.retained_share(&self.principal.vhost, tenant, limits, &mut kept);
             drop(topology);
             // A message beyond the share must not clear a topic that another client has just set.
             let mut given = retained.iter();
@@ -368,7 +366,7 @@ impl ClientSession {
         queue: &Name,
         note: Option<&str>,
     ) -> Result<Option<Location>, Fault> {
-        let (owner, vhost) = (self.id, self.session.vhost.clone());
+        let (owner, vhost) = (self.id, self.principal.vhost.clone());
         if note.is_some() && !self.has_proposed() {
             self.await_metadata()?;
             let stored = self.stored_session();
@@ -462,16 +460,11 @@ impl ClientSession {
         self.read_stored(|stored| stored.is_retained(key))
     }
 
-    /// Whether every node understands the notes of cluster version 7.
-    pub fn may_store_long_notes(&self) -> bool {
-        ClusterFeature::LongSessionNotes.is_on(&self.base)
-    }
-
     /// A queue of the virtual host, as far as this node knows it.
     pub fn known_queue(&self, name: &str) -> Option<Arc<QueueInfo>> {
         self.base
             .topology()
-            .queue(&self.session.vhost, name)
+            .queue(&self.principal.vhost, name)
             .cloned()
     }
 
@@ -479,7 +472,7 @@ impl ClientSession {
     pub fn known_bindings(&self, queue: &Name) -> Vec<Arc<Binding>> {
         let (topology, queue) = (self.base.topology(), Destination::Queue(queue.clone()));
         topology
-            .vhost(&self.session.vhost)
+            .vhost(&self.principal.vhost)
             .map(|it| it.bindings_to(&queue))
             .unwrap_or_default()
     }
@@ -487,7 +480,7 @@ impl ClientSession {
     /// Like [`ClientSession::known_bindings`], for one routing key.
     pub fn known_bindings_with_key(&self, queue: &Name, key: &str) -> Vec<Arc<Binding>> {
         let (topology, queue) = (self.base.topology(), Destination::Queue(queue.clone()));
-        let vhost = topology.vhost(&self.session.vhost);
+        let vhost = topology.vhost(&self.principal.vhost);
         vhost.map_or_else(Vec::new, |it| it.bindings_with_key(&queue, key))
     }
 

@@ -1,11 +1,11 @@
 //! What a connection of the stream protocol needs from the metadata, with its user's permissions.
 
-use leveret_bytes::ClusterFeature;
+use leveret_storage::Location;
 use leveret_topology::{
     Actor, Command, Compatibility, Permission, QueueInfo, Refusal, Resource, SuperStream, Topology,
 };
 
-use super::{ClientSession, Fault, Location};
+use super::{ClientSession, Fault};
 
 /// Whether a request has created its object, and the record that the response must wait for.
 type Created = (bool, Option<Location>);
@@ -54,12 +54,6 @@ impl MetadataView<'_> {
 }
 
 impl ClientSession {
-    /// Checks that all nodes can store the protocol's messages and offsets.
-    pub fn require_stream_protocol(&self) -> Result<(), Fault> {
-        let version = ClusterFeature::StreamProtocol.since();
-        Ok(self.base.require_version(version, "the stream protocol")?)
-    }
-
     /// The mode that the node follows.
     pub fn compatibility(&self) -> &'static Compatibility {
         self.base.compatibility()
@@ -71,8 +65,8 @@ impl ClientSession {
         read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
     ) -> Result<R, Fault> {
         self.await_metadata()?;
-        self.places += super::REQUEST_FAN_OUT;
-        let vhost = &self.session.vhost.clone();
+        self.fan_out += super::REQUEST_FAN_OUT;
+        let vhost = &self.principal.vhost.clone();
         let checks_lookups = self.base.compatibility().checks_passive_declares;
         self.check(|topology, actor| {
             read(&MetadataView {
@@ -91,7 +85,7 @@ impl ClientSession {
         if !self.has_proposed() && !self.has_queue(&declare.name)? {
             self.check_queue_share(1)?;
         }
-        declare.user = Some(self.session.user.clone());
+        declare.user = Some(self.principal.user.clone());
         self.parts
             .queues
             .place_partition(&new.declare.name, order, &mut declare);
@@ -107,7 +101,7 @@ impl ClientSession {
             self.check_exchange_share()?;
         }
         let mut declare = new.declare.clone();
-        declare.user = Some(self.session.user.clone());
+        declare.user = Some(self.principal.user.clone());
         let (outcome, record) =
             self.propose_for_outcome(|| Command::DeclareSuperStream(declare))?;
         Ok((outcome.changed, record))

@@ -1,8 +1,8 @@
 //! Checks a will against the permissions that its user has when it is due.
 //!
-//! From cluster version 7 a stored will names its user in a header, and the state machine does not
-//! retain it. The metadata leader checks the permissions, retains the will, and removes the header.
-//! An earlier will is checked by its own connection, as that ends.
+//! A stored will names its user in a header, and the state machine does not retain it. The metadata
+//! leader checks the permissions, retains the will, and removes the header. A will from before
+//! cluster version 7 has no such header.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,7 +15,8 @@ use leveret_bytes::ClusterFeature;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_topology::{
-    Actor, Command, Name, OwnerId, Resource, RetainedLimits, SessionChange, Will,
+    Actor, Command, ExternalPermissions, Name, OwnerId, Resource, RetainedLimits, SessionChange,
+    Will,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -62,17 +63,18 @@ fn check_of(
     user: &Name,
     (vhost, client_id, _): WillId,
     will: &Will,
-) -> impl Fn() -> bool + Send + Sync + use<> {
+) -> impl Fn(Option<&dyn ExternalPermissions>) -> bool + Send + Sync + use<> {
     let (base, user) = (Arc::clone(base), user.clone());
     let (exchange, key) = (will.exchange.clone(), will.message.key.clone());
-    move || {
+    move |external: Option<&dyn ExternalPermissions>| {
         let actor = Actor {
             user: &user,
             connection: None,
             variables: &[("client_id", &client_id)],
+            external,
         };
         let (topology, exchange) = (base.topology(), Resource::exchange(&vhost, &exchange));
-        topology.check_vhost_access(&user, &vhost).is_ok()
+        topology.check_vhost_access(&actor, &vhost).is_ok()
             && (topology.check_routing_key(&actor, exchange, key.as_bytes())).is_ok()
     }
 }
@@ -107,14 +109,6 @@ impl ClientSession {
         let Some(info) = self.info.as_ref() else {
             return stored;
         };
-        if !ClusterFeature::WillAuthors.is_on(&self.base) {
-            let (topology, vhost) = (self.base.topology(), &self.session.vhost);
-            let messages = std::slice::from_mut(&mut stored.message);
-            let tenant = self.own_tenant(&topology);
-            stored.retain = (will.retain)
-                .map(|limits| topology.retained_share(vhost, tenant, limits, messages));
-            return stored;
-        }
         let identity = self.identity().filter(|it| !it.has_stored_permissions());
         let permissions = identity.map_or(Permissions::Stored, |it| match it.backend_name() {
             Some(name) => Permissions::Backend {
@@ -149,9 +143,14 @@ impl ClientSession {
     /// Proposes the `release` of the stored session. If the connection checks its `will` and that is
     /// refused, the release withdraws it.
     pub(super) fn release_with_will(&self, mut release: SessionChange, will: Option<Will>) {
-        let client_id = self.session.client_id.as_deref().unwrap_or_default().into();
-        let id: WillId = (self.session.vhost.clone(), client_id, self.id);
-        let (parts, user) = (Arc::clone(&self.parts), self.session.user.clone());
+        let client_id = self
+            .principal
+            .client_id
+            .as_deref()
+            .unwrap_or_default()
+            .into();
+        let id: WillId = (self.principal.vhost.clone(), client_id, self.id);
+        let (parts, user) = (Arc::clone(&self.parts), self.principal.user.clone());
         let check = will.map(|will| check_of(&self.base, &user, id.clone(), &will));
         let propose = move |is_allowed: bool| {
             if let SessionChange::Release { drops_will, .. } = &mut release
@@ -174,7 +173,7 @@ impl ClientSession {
                 });
                 releases.insert(owner, release);
             }
-            (check, _) => propose(check.is_none_or(|check| check())),
+            (check, _) => propose(check.is_none_or(|check| check(None))),
         }
     }
 }
@@ -246,7 +245,7 @@ fn start(parts: &Arc<Sessions>, id: WillId, stored: Arc<Will>) -> Arc<OnceLock<V
 async fn is_allowed(parts: &Sessions, author: &Author, id: &WillId, will: &Will) -> bool {
     let check = check_of(&parts.base, &author.user, id.clone(), will);
     let (backend, tags, peer) = match &author.permissions {
-        Permissions::Stored => return check(),
+        Permissions::Stored => return check(None),
         Permissions::Token { expires_ms } => {
             return expires_ms.is_none_or(|at_ms| crate::wall_ms() < at_ms);
         }
@@ -262,11 +261,12 @@ async fn is_allowed(parts: &Sessions, author: &Author, id: &WillId, will: &Will)
         secret: None,
         peer,
         vhost: None,
+        client_id: Some(id.1.to_string()),
         is_remote: false,
     };
-    let (shared, client_id) = (Arc::clone(auth), Some(id.1.to_string()));
+    let shared = Arc::clone(auth);
     let asked = auth.spawn(async move {
-        match shared.resume_client(&backend, login, client_id, tags).await {
+        match shared.resume(&backend, login, tags).await {
             Some(identity) => identity.still_allows(check).await,
             None => true,
         }

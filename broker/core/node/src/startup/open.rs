@@ -104,7 +104,7 @@ pub(super) fn open(
         config.resources.memory_budget(memory_bytes),
         Box::new(move |reason| on_failure.request(reason)),
     );
-    let limits = config.dead_letters;
+    let limits = config.queues.dead_letters;
     let bodies = Arc::new(bodies.with_dead_letter_limits(leveret_queue::UnderWay::new(
         limits.queue_messages as usize,
         limits.queue_bytes,
@@ -178,7 +178,7 @@ pub(super) fn open(
     let base = Arc::new(Base {
         long_work: LongWork::new(crate::base::scaling::worker_threads(&config)),
         inter_node_addresses: Default::default(),
-        audit: crate::admin::audit::open(&name, &config, &store),
+        audit: leveret_audit::Trail::open(&name, &config.node.data_dir),
         blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness, peers),
         topology: SharedTopology::new(metadata, topology),
         counters: Default::default(),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::reply::Recipient;
+use crate::reply::Reply;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{
@@ -38,7 +38,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// A batch whose outcome is reported to nobody. [`SessionState::submit`] numbers it.
+    /// A batch whose outcome is reported to nobody. [`SessionState::push_batch`] numbers it.
     pub(super) fn unobserved(settles: Vec<Settlement>, content: BatchContent) -> Batch {
         Batch {
             number: 0,
@@ -136,7 +136,14 @@ impl Batch {
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) msg: ToLeader,
-    pub(super) reply: Recipient,
+    pub(super) reply: Arc<dyn Reply>,
+}
+
+impl PendingRequest {
+    /// Whether the caller has dropped its reference to the receiver.
+    pub(super) fn is_abandoned(&self) -> bool {
+        Arc::strong_count(&self.reply) == 1
+    }
 }
 
 #[derive(Default)]
@@ -326,7 +333,7 @@ impl SessionState {
             _ => PLACES_MAX,
         };
         let is_new = consumer.granted == 0;
-        let Some(slots) = limiter.lend_in_turn(max, is_new, waiter, &mut consumer.turn) else {
+        let Some(slots) = limiter.lend(max, is_new, waiter, &mut consumer.turn) else {
             return;
         };
         if slots > 0 || !std::mem::replace(&mut consumer.is_declined, true) {
@@ -410,7 +417,7 @@ impl SessionState {
 
     /// Numbers a batch, queues it for sending and keeps it until it is committed. Returns its
     /// number.
-    pub(super) fn submit(&mut self, mut batch: Batch, may_delay: bool) -> u64 {
+    pub(super) fn push_batch(&mut self, mut batch: Batch, may_delay: bool) -> u64 {
         self.last += 1;
         batch.number = self.last;
         self.enqueue(batch.to_message(), may_delay);
@@ -439,7 +446,7 @@ impl SessionState {
     pub(super) fn submit_auto_acks(&mut self, settles: Vec<Settlement>) {
         if !settles.is_empty() {
             // No-ack consumers have no prefetch window, so the acks can be delayed.
-            self.submit(Batch::unobserved(settles, BatchContent::Empty), true);
+            self.push_batch(Batch::unobserved(settles, BatchContent::Empty), true);
         }
     }
 
@@ -450,7 +457,7 @@ impl SessionState {
     pub(super) fn drop_abandoned_requests(&mut self) {
         let mut abandoned = Vec::new();
         self.requests.retain(|_, pending| {
-            let is_wanted = !pending.reply.is_abandoned();
+            let is_wanted = !pending.is_abandoned();
             if !is_wanted && let ToLeader::Attach { attach, .. } = &pending.msg {
                 abandoned.push(attach.key);
             }
@@ -461,7 +468,7 @@ impl SessionState {
         }
     }
 
-    pub(super) fn request(&mut self, reply: Recipient, msg: impl FnOnce(u64) -> ToLeader) {
+    pub(super) fn request(&mut self, reply: Arc<dyn Reply>, msg: impl FnOnce(u64) -> ToLeader) {
         if self.leader.is_none() && self.requests.len() >= self.requests_max {
             self.drop_abandoned_requests();
             self.requests_max = REQUESTS_SWEEP_MIN.max(2 * self.requests.len());

@@ -29,8 +29,8 @@ macro_rules! ignored {
 }
 
 const UNREAD: Kind = Kind::Text(|_, _| ());
-const CLUSTER_TAG: Kind = Kind::Text(|c, text| *c.config.cluster_tags.entry(&c.name) = text);
-const NODE_TAG: Kind = Kind::Text(|c, text| *c.config.node_tags.entry(&c.name) = text);
+const CLUSTER_TAG: Kind = Kind::Text(|c, text| *c.config.cluster.tags.entry(&c.name) = text);
+const NODE_TAG: Kind = Kind::Text(|c, text| *c.config.node.tags.entry(&c.name) = text);
 
 pub(super) const KEYS: &[KeySpec] = ignored! {
     #[tuning] "Connections are accepted by one task per listener." => {
@@ -276,7 +276,10 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         ]
     }
     "Replaced by the `management.oauth_*` keys." => {
-        "management." ["uaa_client_id" "uaa_location"]
+        "management." ["uaa_client_id" "uaa_client_secret" "uaa_location"]
+    }
+    "Replaced by `auth_oauth2.preferred_username_claims.$index`." => {
+        "" ["auth_oauth2.preferred_username_claims"]
     }
     "The web page sets no cookie and keeps no credentials on the server." => {
         "" ["management.credential_encryption_secret"]

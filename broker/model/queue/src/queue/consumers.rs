@@ -63,7 +63,7 @@ impl Queue {
         if self.consumers.find(slot).is_none() {
             return;
         }
-        self.silence(slot, ctx);
+        self.stop_deliveries(slot, ctx);
         if let Some(stream) = &mut self.stream {
             stream.groups.leave(slot.index);
         }
@@ -76,7 +76,7 @@ impl Queue {
 
     /// Stops deliveries to a consumer whose channel is closing. A single active consumer gets no
     /// successor until [`Queue::release`].
-    pub fn silence(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) {
+    pub fn stop_deliveries(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) {
         let Some(consumer) = self.consumers.find(slot) else {
             return;
         };
@@ -391,7 +391,7 @@ impl Queue {
                 let mut hot = got.next_if(|hot| hot.seq == *seq);
                 match &mut hot {
                     Some(hot) if is_mover => self.cap_count(hot),
-                    Some(hot) => self.uncount_delivery(hot, ctx),
+                    Some(hot) => self.uncount_delivery(hot),
                     None => {}
                 }
                 numbers.push(hot.and_then(|hot| self.hold_again(slot, hot)));

@@ -16,8 +16,9 @@ use super::item::{Item, pairs};
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::codec::arguments::RESERVED as RESERVED_ARGUMENTS;
 use crate::command::{
-    ChangeBinding, Command, DeclareExchange, DeclareQueue, PutUser, PutVhost, SetGlobalParameter,
-    SetParameter, SetPermissions, SetPolicy, SetTopicPermissions, SetUserLimits,
+    ChangeBinding, Command, DeclareExchange, DeclareQueue, DelayChoices, PutUser, PutVhost,
+    SetGlobalParameter, SetParameter, SetPermissions, SetPolicy, SetTopicPermissions,
+    SetUserLimits,
 };
 use crate::json_input::excerpt;
 use crate::model::{Arguments, Destination, Key, Name};
@@ -121,25 +122,16 @@ pub struct DefinitionsError {
     pub reason: String,
 }
 
-/// Returns the commands that import a file, in order.
-///
-/// Existing queues and exchanges stay unchanged. Users, permissions, policies and parameters are
-/// replaced. Unknown sections, and queues and exchanges whose names begin with `amq.`, are skipped.
-///
-/// # Errors
-/// Names the first malformed object. A command may still be refused when it is applied.
-pub fn plan_import(
-    text: &str,
-    options: ImportOptions<'_>,
-) -> Result<Vec<ImportStep>, DefinitionsError> {
-    ImportPlan::new(text, options, HashingAlgorithm::default()).map(|plan| plan.steps)
-}
-
 impl ImportPlan {
-    /// Plans an import like [`plan_import`]. Clear-text passwords are hashed with `hashing`.
+    /// Plans the commands that import a file, in order. Clear-text passwords are hashed with
+    /// `hashing`.
+    ///
+    /// Existing queues and exchanges stay unchanged. Users, permissions, policies and parameters are
+    /// replaced. Unknown sections, and queues and exchanges whose names begin with `amq.`, are
+    /// skipped.
     ///
     /// # Errors
-    /// Names the first malformed object.
+    /// Names the first malformed object. A command may still be refused when it is applied.
     pub fn new(
         text: &str,
         options: ImportOptions<'_>,
@@ -346,7 +338,7 @@ impl Plan<'_, '_> {
                 let set = SetUserLimits { user: name, limits };
                 self.add(item, Command::SetUserLimits(set));
             }
-            Some(None) => self.warn(&item.object, "'limits' is ignored; it is not an object"),
+            Some(None) => return Err(item.error("'limits' is not an object")),
             None => {}
         }
         Ok(())
@@ -354,8 +346,10 @@ impl Plan<'_, '_> {
 
     /// Plans the permissions that a user lists itself, by virtual host.
     fn permissions_of_user(&mut self, user: &Item<'_>) -> Planned {
-        let Some(Value::Object(by_vhost)) = user.get("permissions") else {
-            return Ok(());
+        let by_vhost = match user.get("permissions") {
+            Some(Value::Object(by_vhost)) => by_vhost,
+            Some(_) => return Err(user.error("'permissions' is not an object of virtual hosts")),
+            None => return Ok(()),
         };
         // Each of the permissions gets a copy of the name.
         let name = user.short("name")?;
@@ -365,10 +359,7 @@ impl Plan<'_, '_> {
             fields.insert("vhost".to_owned(), vhost.as_str().into());
             let object = self.describe("permissions", &fields).unwrap_or_default();
             let fields = &fields;
-            // Release 0.1.0 ignores this field, so its form must not stop a start.
-            if let Err(error) = self.permission(&Item { fields, object }) {
-                self.warn(&error.object, &format!("skipped: {}", error.reason));
-            }
+            self.permission(&Item { fields, object })?;
         }
         Ok(())
     }
@@ -517,6 +508,7 @@ impl Plan<'_, '_> {
             arguments: self.declared_arguments(item)?,
             user: self.options.user.map(Name::from),
             keep_existing: true,
+            choices: DelayChoices::default(),
         };
         self.add(item, declare.into());
         Ok(())

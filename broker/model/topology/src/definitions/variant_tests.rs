@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{ImportOptions, ImportPlan};
-use crate::access::{HashingAlgorithm, PasswordHash};
+use crate::access::{Actor, HashingAlgorithm, PasswordHash};
 use crate::model::QueueType;
 use crate::testing::State;
 
@@ -102,7 +102,11 @@ fn a_user_may_carry_its_permissions_and_the_administrator_flag() {
     assert!(user.has_tag("administrator"));
     assert_eq!(user.password.algorithm(), HashingAlgorithm::Sha512);
     assert_eq!(user.limits.max_channels, Some(2));
-    assert!(topology.check_vhost_access("ann", "v").is_ok());
+    assert!(
+        topology
+            .check_vhost_access(&Actor::named("ann", None), "v")
+            .is_ok()
+    );
 }
 
 #[test]
@@ -139,14 +143,6 @@ fn everything_that_is_left_out_has_one_warning() {
         ),
         (json!({"users": [null]}), "users[0]: skipped"),
         (
-            json!({"users": [{"name": "u", "limits": "", "administrator": 0}]}),
-            "'limits' is ignored",
-        ),
-        (
-            json!({"users": [{"name": "u", "permissions": {"read": ".*"}}]}),
-            "is missing",
-        ),
-        (
             json!({"queues": [{"vhost": "/", "name": "amq.q"}]}),
             "reserved",
         ),
@@ -182,6 +178,19 @@ fn everything_that_is_left_out_has_one_warning() {
     assert!(repeated.warnings[0].starts_with("queues: the key is repeated"));
     let scoped = plan(r#"{"users": [{"name": "u"}]}"#, Some("/")).unwrap();
     assert!(scoped.steps.is_empty() && scoped.warnings[0].starts_with("users: skipped"));
+}
+
+#[test]
+fn malformed_limits_or_permissions_of_a_user_are_refused() {
+    for (field, value, expected) in [
+        ("limits", json!(""), "'limits' is not"),
+        ("permissions", json!([".*"]), "'permissions' is not"),
+        ("permissions", json!({"read": ".*"}), "is missing"),
+    ] {
+        let file = json!({"users": [{"name": "u", field: value}]});
+        let error = plan(&file.to_string(), None).err().unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
 }
 
 #[test]

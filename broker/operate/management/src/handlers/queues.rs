@@ -98,7 +98,7 @@ fn put_settings(out: &mut Map<String, Value>, api: &Api, queue: &QueueInfo, plac
     );
     set(out, "leader", place.leader.clone());
     set(out, "paused", queue.is_paused());
-    if let Some(status) = leveret_topology::Moves::of(&api.metadata.topology()).status(queue.id) {
+    if let Some(status) = api.metadata.topology().moves().status(queue.id) {
         set(out, "replica_move", status);
     }
     if let Some(requested) = api.metadata.topology().requested_replicas(queue) {
@@ -376,7 +376,7 @@ impl Items {
     /// waits for its next leader.
     fn fetch_page(&mut self, page: &[Arc<QueueInfo>]) -> bool {
         let ids = Vec::from_iter(page.iter().map(|queue| queue.id.0));
-        for row in self.api.queues.rows(&ids).unwrap_or_default() {
+        for row in self.api.queues.rows(&ids) {
             let id = row.report.id;
             self.reports.insert(id, row.report);
             self.details.queues.insert(id, row.details);
@@ -465,7 +465,7 @@ pub fn get(call: &Call) -> Result {
         set(&mut item, "deliveries", deliveries);
         dedup::put(&mut item, call, |set| set.queue == *queue.name);
         // Without the leader's part, the queue would seem to be empty.
-        if let Some(account) = report.and_then(|_| call.api.messages.account(Some(&queue))) {
+        if let Some(account) = report.map(|_| call.api.messages.account(Some(&queue))) {
             set(&mut item, "message_account", json!(account));
         }
     }

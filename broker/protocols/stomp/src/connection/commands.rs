@@ -1,6 +1,8 @@
 //! Validates each frame, and translates it into steps.
 
-use leveret_node::session::{Area, BindingSpec, Charge, Held, Settle};
+use leveret_node::session::{BindingSpec, Held};
+use leveret_queue::Settle;
+use leveret_queue::memory::{Area, Charge};
 
 use super::Connection;
 use super::steps::{Consumer, Step};
@@ -166,7 +168,7 @@ impl Connection {
         let inherited = if self.writer.mode.stomp_inherits_prefetch {
             self.prefetch
         } else {
-            self.client.configuration().default_prefetch.count
+            self.client.configuration().queues.default_prefetch.count
         };
         let asked = frame.number::<i64>("prefetch-count")?;
         self.prefetch = asked.map_or(inherited, |count| {

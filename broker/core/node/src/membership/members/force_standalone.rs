@@ -11,14 +11,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::bootstrap::Answer;
 use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{LogStore, Recovered, is_durable};
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 use leveret_topology::{
     ChangeNode, Command, MoveChange, NodeInfo, NodeState, PlacedReplica, PlacementChange, QueueId,
     ReplicaState, Topology,
@@ -116,7 +115,7 @@ impl Membership {
             return Err(MembershipError::TooEarly(MINORITY_MIN.as_secs()));
         }
         let dir = self.base.config.node.data_dir.join("cluster");
-        let identity = Identity::read(&RealDisk, &dir)?;
+        let identity = Identity::read(&HostDisk, &dir)?;
         if identity.is_none_or(|identity| identity.phase != Phase::Member)
             || !self.has_all_durable_logs()
         {
@@ -131,7 +130,7 @@ impl Membership {
         if let Some(name) = self.announce_to_peers() {
             return Err(MembershipError::PeerIsForced(name));
         }
-        forced_file::write(&RealDisk, &dir, &cluster).map_err(|e| {
+        forced_file::write(&HostDisk, &dir, &cluster).map_err(|e| {
             self.forced_standalone.lock().remove(&self.groups.id());
             DataDirError::io(&dir, e).into()
         })
@@ -170,7 +169,7 @@ impl Membership {
     /// The name of a member that has already formed a new cluster, if one says so. Clients must not
     /// be served by two clusters.
     fn already_standalone(&self) -> Option<String> {
-        let connections = self.rpc.peers()?;
+        let connections = self.rpc.peers();
         let own = connections.me().cluster;
         let members = self.directory.peers(&self.base.topology());
         let others = members.iter().filter(|peer| peer.node != self.groups.id());
@@ -216,9 +215,6 @@ impl Membership {
     /// Gives each durable queue to the group that has its messages. This must precede the first
     /// eras, which remove the queues that the metadata place in other groups.
     async fn find_moved_queues(&self) -> Result<(), MembershipError> {
-        if !ClusterFeature::QueueMoves.is_on(&*self.base) {
-            return Ok(());
-        }
         let (mut stored, until) = (Vec::new(), leveret_host::now() + REPLAY_TIMEOUT);
         for mirrored in Vec::from_iter(self.groups.all_groups()) {
             let group = mirrored.group.id();

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_replication::{Bundle, Outgoing, Step};
-use leveret_topology::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
+use leveret_topology::{Command, MoveChange, MoveObstacle, OpenMove};
 
 use super::attempt::Ending;
 use super::pace::DutyCycle;
@@ -49,7 +48,7 @@ impl QueueMover {
         let on_done = move |result: Result<_, _>| _ = sender.send(result.is_ok());
         self.groups
             .proposals()
-            .submit(&Command::ChangeMoves(change), Box::new(on_done));
+            .propose(&Command::ChangeMoves(change), Box::new(on_done));
         let begun = leveret_host::now();
         while begun.age() < COMMAND_TIMEOUT && !self.groups.is_stopping() {
             if let Some(is_accepted) = leveret_host::sync::receive(&outcome, super::POLL_INTERVAL) {
@@ -70,7 +69,10 @@ impl QueueMover {
         planned: Option<u64>,
     ) -> Option<Ending> {
         let is_accepted = self.commit(start);
-        let own = Moves::of(&self.base.topology())
+        let own = self
+            .base
+            .topology()
+            .moves()
             .open
             .iter()
             .find(|open| open.token == token)
@@ -111,7 +113,10 @@ impl QueueMover {
     ) -> Moved<T> {
         let begun = leveret_host::now();
         loop {
-            let is_open = Moves::of(&self.base.topology())
+            let is_open = self
+                .base
+                .topology()
+                .moves()
                 .open
                 .iter()
                 .any(|other| other.id == open.id);
@@ -268,7 +273,7 @@ impl<'a> Driver<'a> {
         let cut = self.source.cut().ok_or(MoveObstacle::Interrupted)?;
         let cut = cut
             .iter()
-            .map(|(session, batch)| (session.node, session.incarnation, *batch))
+            .map(|(session, batch)| (session.node, session.boot, *batch))
             .collect();
         let is_switched = mover.commit(MoveChange::Switch { id: open.id, cut });
         is_switched
@@ -322,9 +327,7 @@ impl<'a> Driver<'a> {
     /// Waits until the target's reachable nodes have stored a large copy. The reservation ends with
     /// the move, and the next planner would take their space for free.
     fn await_followers(&self) {
-        if self.sent_bytes < self.check_interval_bytes()
-            || !ClusterFeature::PlannedMoves.is_on(&self.mover.base)
-        {
+        if self.sent_bytes < self.check_interval_bytes() {
             return;
         }
         let mover = self.mover;
@@ -356,7 +359,7 @@ impl<'a> Driver<'a> {
                 self.mover
                     .groups
                     .proposals()
-                    .submit_once(&progress, Box::new(drop));
+                    .propose_once(&progress, Box::new(drop));
                 self.reported_at = leveret_host::now();
             } else if self.sent_bytes - self.checked_bytes < self.check_interval_bytes() {
                 continue;
@@ -400,10 +403,7 @@ impl<'a> Driver<'a> {
     }
 
     fn round_trip(&self) -> Duration {
-        let peers = self.mover.rpc.peers();
-        peers.map_or(Duration::ZERO, |peers| {
-            peers.timings().majority_round_trip()
-        })
+        self.mover.rpc.peers().timings().majority_round_trip()
     }
 
     fn add(&mut self, entry: Bytes) -> Moved {
@@ -423,7 +423,7 @@ impl<'a> Driver<'a> {
         }
         // A step travels to the target's leader and to its followers, which costs clients nothing.
         let worked = self.resumed_at.age().saturating_sub(2 * self.round_trip());
-        let open_moves = Moves::of(&self.mover.base.topology()).open.len();
+        let open_moves = self.mover.base.topology().moves().open.len();
         let rest = self.duty_cycle.rest(bytes, worked, open_moves);
         if !rest.is_zero() {
             leveret_host::thread::sleep(rest);

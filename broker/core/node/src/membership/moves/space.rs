@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_replication::Bundle;
-use leveret_topology::{Moves, QueueId, ReplicaState, SHARING_QUEUES_MAX};
+use leveret_topology::{QueueId, ReplicaState, SHARING_QUEUES_MAX};
 
 use super::QueueMover;
 use super::planner::Space;
@@ -51,7 +50,7 @@ impl QueueMover {
         let mut receivers = Vec::new();
         {
             let topology = self.base.topology();
-            for open in &Moves::of(&topology).open {
+            for open in &topology.moves().open {
                 let holders = topology.holders_of(open.target);
                 holders
                     .iter()
@@ -79,13 +78,9 @@ impl QueueMover {
         space
     }
 
-    /// Measures queues on the leader of their group. Returns `None` if that does not answer, or
-    /// is a peer that cannot be asked at this cluster version.
+    /// Measures queues on the leader of their group. Returns `None` if that does not answer.
     pub(crate) fn measure(&self, group: GroupId, queues: &[QueueId]) -> Option<Vec<Bundle>> {
         let leader = self.groups.session(group)?.leader()?.node;
-        if leader != self.groups.id() && !ClusterFeature::PlannedMoves.is_on(&self.base) {
-            return None;
-        }
         let mut bundles = Vec::new();
         for part in queues.chunks(SHARING_QUEUES_MAX) {
             let ids = Vec::from_iter(part.iter().map(|id| id.0));
@@ -106,7 +101,7 @@ impl QueueMover {
     fn group_bytes(&self, group: GroupId) -> u64 {
         let (mut queues, incoming) = {
             let topology = self.base.topology();
-            let open = Moves::of(&topology).of_group(group);
+            let open = topology.moves().of_group(group);
             let incoming = open
                 .filter(|open| open.target == group)
                 .map_or(0, |open| open.bytes);

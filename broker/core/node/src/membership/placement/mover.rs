@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_config::PlacementSettings;
-use leveret_topology::{Moves, PlacementChange, Topology};
+use leveret_topology::{PlacementChange, Topology};
 use litemap::LiteMap;
 
 use super::planner::{Conditions, Move, Reason, next_fitting_move};
@@ -118,7 +118,7 @@ impl Placement {
         let change = description(
             &self.base.topology(),
             self.groups.id(),
-            &self.base.config.placement,
+            &self.base.config.cluster.placement,
         );
         if let Some(change) = change {
             // `move_replicas` retries after a failure.
@@ -143,7 +143,7 @@ impl Placement {
         let group = due.group;
         let node = due.node;
         let topology = self.base.topology();
-        if topology.queue_count(group) == 0 && Moves::of(&topology).of_group(group).is_none() {
+        if topology.queue_count(group) == 0 && topology.moves().of_group(group).is_none() {
             return true;
         }
         drop(topology);
@@ -241,8 +241,8 @@ mod tests {
         let mut settings = PlacementSettings::default();
         settings.replace_after_ms = Some(60_000);
         let (mut mover, mut topology) = (Mover::new(settings), Topology::new());
-        let (node, incarnation) = (2, 1);
-        let down = Command::NodeDown(NodeDown { node, incarnation });
+        let (node, boot) = (2, 1);
+        let down = Command::NodeDown(NodeDown { node, boot });
         let absent = Command::from(PlacementChange::MarkAbsent { node });
         let idle = Command::SetClusterVersion(4);
         let start = Instant::now();

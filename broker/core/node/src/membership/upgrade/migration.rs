@@ -27,7 +27,7 @@ use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{Handlers, Me, Peers};
 use leveret_cluster::version::{self, OLDEST_SERVED, Version};
 use leveret_config::Config;
-use leveret_storage::disk::{Disk, EntryKind, RealDisk};
+use leveret_storage::disk::{Disk, EntryKind, HostDisk};
 use leveret_topology::{Command, Refusal, SetParameter, Topology};
 use serde_json::Value;
 
@@ -51,10 +51,10 @@ pub async fn check_peers(config: &Config, join_targets: &[NodeAddress]) -> Resul
     let data_dir = &config.node.data_dir;
     let dir = data_dir.join("cluster");
     // The start reports a file that cannot be read.
-    let Ok(version) = version::read(&RealDisk, data_dir) else {
+    let Ok(version) = version::read(&HostDisk, data_dir) else {
         return Ok(());
     };
-    let Ok(identity) = Identity::read(&RealDisk, &dir) else {
+    let Ok(identity) = Identity::read(&HostDisk, &dir) else {
         return Ok(());
     };
     let identity = identity.filter(|identity| identity.phase != Phase::Candidate);
@@ -63,7 +63,7 @@ pub async fn check_peers(config: &Config, join_targets: &[NodeAddress]) -> Resul
         return Ok(());
     }
     let mut addresses = listed_nodes(config).map_err(|error| error.to_string())?;
-    let members = address_book::read(&RealDisk, &dir).ok().flatten();
+    let members = address_book::read(&HostDisk, &dir).ok().flatten();
     let members = members.into_iter().flatten().map(|peer| peer.address);
     for address in members.chain(join_targets.iter().cloned()) {
         if addresses.iter().all(|known| known.name != address.name) {

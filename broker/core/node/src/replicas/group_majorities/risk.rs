@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
-use leveret_topology::{Moves, NodeState, QueueInfo, Topology};
+use leveret_topology::{NodeState, QueueInfo, Topology};
 
 use super::Majorities;
 use super::view::{GroupView, Obstacle, Shortfall};
@@ -65,19 +65,6 @@ impl Majorities {
     /// Explains why a group would lose its majority without this node; `None` if all would keep it.
     pub fn quorum_risk(&self) -> Option<String> {
         Some(self.known_risk()?.reason)
-    }
-
-    /// Like [`Self::quorum_risk`], but the peers must show that their replicas are current. Blocks:
-    /// do not call on a runtime thread.
-    pub fn settled_quorum_risk(&self) -> Option<String> {
-        Some(self.stop_risk(Protect::All, CHECK_TIMEOUT)?.reason)
-    }
-
-    /// The groups that would lose their majority without this node. `None` stands for all groups.
-    pub fn critical_groups(&self) -> Option<BTreeSet<GroupId>> {
-        self.base.topology().placed_groups().next()?;
-        let risk = self.known_risk();
-        risk.map_or(Some(BTreeSet::new()), |risk| risk.groups)
     }
 
     fn known_risk(&self) -> Option<Risk> {
@@ -171,7 +158,10 @@ impl Majorities {
             None if is_placed(group.id) => "it has too few replicas".to_owned(),
             None => "there are too few nodes".to_owned(),
         };
-        let is_target = Moves::of(&self.base.topology())
+        let is_target = self
+            .base
+            .topology()
+            .moves()
             .of_group(group.id)
             .is_some_and(|open| open.target == group.id);
         let whole = match is_placed(group.id) {

@@ -6,17 +6,16 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use leveret_cluster::identity::Identity;
+use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Peer, Peers};
 use leveret_storage::disk::Disk;
 use leveret_topology::Topology;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::replicas::ids::HasDisk;
 
 /// The sources of peer addresses, and where the address book is stored.
 pub struct AddressSources {
@@ -31,10 +30,9 @@ pub struct AddressSources {
 }
 
 /// This node's identity and the addresses of the members.
-#[derive(Default)]
 pub struct Directory {
-    /// Empty only in unit tests.
-    pub(crate) stored: OnceLock<(AddressSources, Identity)>,
+    sources: AddressSources,
+    identity: Identity,
     /// The members that rosters have introduced.
     learned: Mutex<Vec<Peer>>,
     changed: Notify,
@@ -43,14 +41,11 @@ pub struct Directory {
 impl Directory {
     pub(crate) fn new(sources: AddressSources, identity: Identity) -> Directory {
         Directory {
-            stored: (sources, identity).into(),
-            ..Directory::default()
+            sources,
+            identity,
+            learned: Mutex::default(),
+            changed: Notify::new(),
         }
-    }
-
-    /// The cluster's uuid, once this node's identity is known.
-    pub(crate) fn cluster_uuid(&self) -> Option<[u8; 16]> {
-        self.identity().map(|identity| identity.cluster)
     }
 
     /// Wakes the membership driver because the nodes in the metadata may have changed.
@@ -63,12 +58,12 @@ impl Directory {
         self.changed.notified().await;
     }
 
-    pub(crate) fn sources(&self) -> Option<&AddressSources> {
-        self.stored.get().map(|(sources, _)| sources)
+    pub(crate) fn sources(&self) -> &AddressSources {
+        &self.sources
     }
 
-    pub(crate) fn identity(&self) -> Option<&Identity> {
-        self.stored.get().map(|(_, identity)| identity)
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.identity
     }
 
     /// Adds the members of a roster that is later than this node's log.
@@ -98,7 +93,7 @@ impl Directory {
     }
 
     fn look_up(&self, peers: &mut [Peer]) {
-        let configured = self.sources().map_or(&[][..], |p| &p.configured);
+        let configured = &self.sources.configured;
         for peer in peers {
             let name = &peer.address.name;
             if let Some(listed) = configured.iter().find(|a| a.name == *name) {
@@ -117,11 +112,9 @@ impl Directory {
 
     /// The members from the metadata, the address book and rosters, with their advertised addresses.
     pub(crate) fn known(&self, topology: &Topology) -> Vec<Peer> {
-        let Some(sources) = self.sources() else {
-            return Vec::new();
-        };
         let learned = self.learned.lock().clone();
-        let mut peers: BTreeMap<u64, Peer> = sources
+        let mut peers: BTreeMap<u64, Peer> = self
+            .sources
             .known
             .iter()
             .chain(&learned)
@@ -135,11 +128,11 @@ impl Directory {
             let Some(address) = address.or_else(|| before.map(|p| p.address.clone())) else {
                 continue;
             };
-            let disk = node.disk_id().known();
-            let incarnation = disk.or_else(|| before.and_then(|p| p.incarnation));
+            let disk = DiskId(node.disk).known();
+            let disk_id = disk.or_else(|| before.and_then(|p| p.disk_id));
             let peer = Peer {
                 node: node.id,
-                incarnation,
+                disk_id,
                 address,
             };
             peers.insert(node.id, peer);

@@ -210,7 +210,7 @@ impl Groups {
             // The caller may have timed out.
             let _ = sender.send(result);
         };
-        self.proposals().submit(command, Box::new(on_done));
+        self.proposals().propose(command, Box::new(on_done));
         match tokio::time::timeout(timeout, outcome).await {
             Ok(Ok(result)) => result,
             _ => Err(Refusal::precondition(
@@ -355,7 +355,7 @@ pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::Command {
     leveret_topology::Command::NodeUp(leveret_topology::NodeUp {
         node,
         name: format!("n{node}@h").as_str().into(),
-        incarnation: 1,
+        boot: 1,
         disk: node,
         address: "".into(),
         epoch,

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::{LEADER_LEASE, METADATA_LEASE};
@@ -65,13 +64,6 @@ impl Leases {
             periods: Mutex::default(),
             polls: Mutex::default(),
         })
-    }
-
-    /// Whether deliveries that are written now must have the redelivered flag, because other nodes
-    /// may have given the messages to their consumers.
-    #[inline]
-    pub fn has_lost_deliveries(&self) -> bool {
-        self.delivery_lease.has_expired(self.base.now_ms())
     }
 
     /// The latest period of the delivery lease for the groups that `leader` leads.
@@ -137,9 +129,6 @@ impl Leases {
     /// lease. If it has restarted, it has no other way to know them.
     fn record_poll(&self, from: u64) {
         let has_returned = self.polls.lock().record(from, self.base.now_ms());
-        if !DataFeature::ReportedPolls.is_on(&self.base) {
-            return;
-        }
         let report = |to: u64, node: u64| {
             self.rpc
                 .push_urgently(to, kind::POLLED, node.to_le_bytes().to_vec());
@@ -260,7 +249,7 @@ impl ClusterView for Leases {
     }
 
     fn boot(&self, node: u64) -> Option<u64> {
-        Some(self.rpc.peers()?.state(node).1?.boot)
+        Some(self.rpc.peers().state(node).1?.boot)
     }
 
     fn polled_ms(&self, node: u64) -> Option<u64> {

@@ -10,8 +10,8 @@ use leveret_cluster::raft::snapshot::{
 };
 use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
 use leveret_cluster::version::{NEWEST, Version};
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::SessionId;
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::{Applied, EncodedCommand, split_entry};
 use leveret_topology::{Command, DecodeError, FrozenTopology, Topology};
@@ -32,11 +32,8 @@ pub trait MetadataHost: Send + Sync + 'static {
     /// The metadata, encoded for a checkpoint.
     fn encoded(&self) -> Vec<u8>;
 
-    /// The metadata, for a checkpoint that is encoded while further commands are applied. Without
-    /// it, they wait for [`MetadataHost::encoded`].
-    fn frozen(&self) -> Option<FrozenTopology> {
-        None
-    }
+    /// The metadata, for a checkpoint that is encoded while further commands are applied.
+    fn frozen(&self) -> FrozenTopology;
 
     /// Applies a committed command and notifies its proposer. Returns `false` if it was refused.
     fn apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool;
@@ -65,7 +62,7 @@ pub trait MetadataHost: Send + Sync + 'static {
     fn nodes_changed(&self);
 
     /// Called when a `check_mirrors` entry is applied. The closure computes the metadata digest.
-    fn checked(&self, _id: CheckId, _look: &dyn Fn() -> ReplicaDigest) {}
+    fn checked(&self, id: CheckId, look: &dyn Fn() -> ReplicaDigest);
 }
 
 /// A committed command with its proposer.
@@ -221,7 +218,7 @@ impl MetadataMachine {
             tracing::trace!(
                 target: HISTORY,
                 proposer = session.node,
-                boot = session.incarnation,
+                boot = session.boot,
                 number,
                 index = log_index,
                 "applied a command"
@@ -257,7 +254,7 @@ impl MetadataMachine {
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
                 node: down.node,
-                incarnation: down.incarnation,
+                boot: down.boot,
             };
             if host.life() == Some(over) {
                 host.told_down();
@@ -267,7 +264,7 @@ impl MetadataMachine {
         if let Command::NodeUp(up) = &numbered.command {
             let life = SessionId {
                 node: up.node,
-                incarnation: up.incarnation,
+                boot: up.boot,
             };
             self.sessions.forget_before(life);
             host.node_begun(life);
@@ -278,7 +275,7 @@ impl MetadataMachine {
         {
             self.sessions.forget_before(SessionId {
                 node: removed.node,
-                incarnation: u64::MAX,
+                boot: u64::MAX,
             });
         }
         if numbered.command.is_about_nodes() {
@@ -343,7 +340,7 @@ impl Machine for MetadataMachine {
     }
 
     fn begin_checkpoint(&mut self) -> Box<dyn PendingCheckpoint> {
-        match self.host.upgrade().and_then(|host| host.frozen()) {
+        match self.host.upgrade().map(|host| host.frozen()) {
             None => Box::new(self.encode_state()),
             topology => Box::new(FrozenState {
                 head: self.encode_head(),

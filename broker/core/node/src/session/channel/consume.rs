@@ -255,9 +255,7 @@ impl SessionChannel {
         let (index, queue) = match self.attaching.take() {
             Some(attaching) => attaching,
             None => {
-                let queue = client.authorized(|client| {
-                    queue_to_consume(&client.base, &client.session, client.id, name)
-                })?;
+                let queue = client.authorized(|client| queue_to_consume(client, name))?;
                 if is_automatic && let Some(fault) = automatic_acks::refusal(client, &queue) {
                     return Err(fault);
                 }
@@ -268,7 +266,7 @@ impl SessionChannel {
         let priority = priority(request.arguments);
         let failover = cancel_on_failover(request.arguments);
         let start = match inbox {
-            Some(inbox) => check_stream(client, &queue).map(|()| Some(inbox.start))?,
+            Some(inbox) => check_stream(&queue).map(|()| Some(inbox.start))?,
             None => self.start(&queue, request, client.base.queue_time(), credit.is_some())?,
         };
         let member = inbox.and_then(|inbox| inbox.member.clone());
@@ -307,9 +305,7 @@ impl SessionChannel {
         }
         let Some(slot) = slot_of(attached?)? else {
             // Report 404 instead if the queue was deleted in the meantime.
-            client.authorized(|client| {
-                queue_to_consume(&client.base, &client.session, client.id, name)
-            })?;
+            client.authorized(|client| queue_to_consume(client, name))?;
             if inbox.is_some() {
                 return Err(Fault::precondition(
                     "the members of a consumer group must all name the same super stream, or none",
@@ -342,7 +338,7 @@ impl SessionChannel {
             client.outbox.request_consumer_check(ConsumerCheck::All);
         }
         if !request.no_ack {
-            let own_ms = own_timeout_ms(client, &queue.name, request.arguments);
+            let own_ms = own_timeout_ms(request.arguments);
             self.watch(client, (queue.id.0, slot.key()), own_ms);
         }
         let subscription = Subscription { queue, slot };

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use leveret_bytes::ClusterFeature;
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_host::blocking::run_blocking;
+use leveret_protocol::FieldTable;
 use leveret_queue::{QueueId, Settle};
-use leveret_replication::blocking::run_blocking;
 use leveret_topology::TimeoutAction;
 use rustc_hash::FxHashMap;
 
@@ -21,8 +20,6 @@ use crate::session::{ClientSession, Fault};
 const MARGIN_MS: u64 = 1100;
 /// The number of timeouts of ended consumers at which a check is scheduled to drop them.
 const ENDED_MAX: usize = 1024;
-/// The interval of the checks while a consumer's own timeout waits for cluster version 7.
-const FINALIZE_POLL_MS: u64 = 5000;
 
 /// A queue, and the key of the consumer slot that holds deliveries there.
 pub(super) type Holder = (QueueId, u64);
@@ -52,29 +49,14 @@ pub(in crate::session) struct Late {
     pub tags: Vec<u64>,
 }
 
-/// Reads a consumer's `x-consumer-timeout`. An invalid one is no error, because earlier releases
-/// accepted any value.
-pub(super) fn own_timeout_ms(
-    client: &ClientSession,
-    queue: &str,
-    arguments: &FieldTable,
-) -> Option<u64> {
-    let timeout_ms = match arguments.get("x-consumer-timeout")? {
-        FieldValue::LongStr(digits) => str::from_utf8(digits).ok().and_then(|it| it.parse().ok()),
-        value => value.as_integer().and_then(|it| it.try_into().ok()),
+/// Reads a consumer's checked `x-consumer-timeout`. With 0, the queue's timeout applies.
+pub(super) fn own_timeout_ms(arguments: &FieldTable) -> Option<u64> {
+    let value = arguments.get("x-consumer-timeout")?;
+    let timeout_ms = match value.as_text() {
+        Some(digits) => digits.parse().ok()?,
+        None => u64::try_from(value.as_integer()?).ok()?,
     };
-    let timeout_ms = timeout_ms.filter(|ms| *ms > 0);
-    if timeout_ms.is_none() {
-        tracing::warn!(
-            connection = client.log_name(),
-            vhost = client.principal().vhost.as_str(),
-            user = client.principal().user.as_str(),
-            queue,
-            "ignored a consumer's invalid x-consumer-timeout; the queue's timeout applies. Set a \
-             whole number of milliseconds, at least 1"
-        );
-    }
-    timeout_ms
+    (timeout_ms > 0).then_some(timeout_ms)
 }
 
 impl Deadlines {
@@ -82,7 +64,6 @@ impl Deadlines {
     /// longer (RabbitMQ 4.3). Only the configured one applies after the queue is deleted.
     fn timeout_ms(&self, client: &ClientSession, holder: Holder) -> Option<u64> {
         let own_ms = self.own_ms.get(&holder).copied();
-        let own_ms = own_ms.filter(|_| !self.awaits_finalize(client));
         let topology = client.base.topology();
         let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
         let mode = client.base.compatibility();
@@ -92,19 +73,6 @@ impl Deadlines {
         }
         let timeout_ms = queue.and_then(|queue| own_ms.or(queue.settings.consumer_timeout_ms));
         timeout_ms.or(client.base.config.queues.consumer_timeout_ms)
-    }
-
-    /// Whether there are consumers' own timeouts that do not apply yet.
-    fn awaits_finalize(&self, client: &ClientSession) -> bool {
-        !self.own_ms.is_empty() && !ClusterFeature::OwnConsumerTimeouts.is_on(&client.base)
-    }
-
-    /// Schedules a check for this uptime, or an earlier one that notices the finalize.
-    fn schedule_check(&self, client: &mut ClientSession, mut uptime_ms: u64) {
-        if self.awaits_finalize(client) {
-            uptime_ms = uptime_ms.min(client.uptime_ms() + FINALIZE_POLL_MS);
-        }
-        client.schedule_check(uptime_ms);
     }
 }
 
@@ -127,7 +95,7 @@ impl SessionChannel {
             false => self.deadlines.timeout_ms(client, holder),
         };
         let next_ms = deadline_ms(client.uptime_s, timeout_ms);
-        self.deadlines.schedule_check(client, next_ms);
+        client.schedule_check(next_ms);
     }
 
     /// Returns the late deliveries, and schedules the next check.
@@ -157,7 +125,7 @@ impl SessionChannel {
         });
         (self.deadlines.own_ms).retain(|holder, _| timeouts.contains_key(holder));
         self.late.retain(|holder| timeouts.contains_key(holder));
-        self.deadlines.schedule_check(client, next_ms);
+        client.schedule_check(next_ms);
 
         let describe = |(holder, tags): (Holder, _)| {
             let topology = client.base.topology();

@@ -39,9 +39,7 @@ impl SessionChannel {
         // now.
         let queue = match &self.fetching {
             Some(queue) => Arc::clone(queue),
-            None => client.authorized(|client| {
-                queue_to_consume(&client.base, &client.session, client.id, name)
-            })?,
+            None => client.authorized(|client| queue_to_consume(client, name))?,
         };
         stream::refuse("basic.get", &queue)?;
         if no_ack
@@ -108,7 +106,7 @@ impl SessionChannel {
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
         let mut counted = with_counts(properties, &queue, &got.message, got.delivery_count);
-        if client.base.config.stamps_deliveries {
+        if client.base.config.interceptors.stamps_deliveries {
             let so_far = counted.as_deref().unwrap_or(properties);
             counted = super::intercept::with_sent_time(client, so_far).or(counted);
         }

@@ -22,8 +22,8 @@ mod tx;
 
 use std::sync::Arc;
 
+use leveret_host::blocking::run_blocking;
 use leveret_queue::{ConsumerSlot, Limiter, QueueId, Tags};
-use leveret_replication::blocking::run_blocking;
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
@@ -133,7 +133,7 @@ impl SessionChannel {
     #[inline]
     fn schedule_stats(&self, client: &mut ClientSession, first: bool) {
         if first {
-            client.counted.push(self.number);
+            client.changed_channels.push(self.number);
         }
     }
 
@@ -232,9 +232,9 @@ impl SessionChannel {
 
     /// Stops deliveries to all consumers: the first step of [`SessionChannel::release`]. They keep their
     /// unacknowledged messages, so that those do not pass from one closing consumer to the next.
-    pub fn pause_consumers(&self, client: &ClientSession) {
+    pub fn stop_deliveries(&self, client: &ClientSession) {
         for consumer in self.consumers.iter() {
-            crate::queues::subscription::pause(
+            crate::queues::subscription::stop_deliveries(
                 &client.parts.queues,
                 &consumer.subscription,
                 client.now_ms,
@@ -264,7 +264,7 @@ impl SessionChannel {
         for reply_to in self.reply_to.drain(..) {
             client.parts.reply_routes.remove(reply_to.token());
         }
-        self.pause_consumers(client);
+        self.stop_deliveries(client);
         let now_ms = client.now_ms;
         // The last unacknowledged delivery of each consumer.
         let mut sent = FxHashMap::default();
@@ -297,19 +297,5 @@ impl SessionChannel {
             client.parts.queues.release(group, queue, slot, now_ms);
         }
         self.tags = Tags::default();
-    }
-
-    /// Returns the tag of the oldest unacknowledged delivery and the timeout, if it has exceeded
-    /// `timeout_of` its queue (in milliseconds). Times are truncated to seconds, so their
-    /// difference can be up to one second too large.
-    pub fn timed_out_delivery(
-        &self,
-        now_s: u32,
-        timeout_of: impl FnOnce(QueueId) -> Option<u64>,
-    ) -> Option<(u64, u64)> {
-        let (tag, oldest) = self.tags.oldest()?;
-        let timeout_ms = timeout_of(oldest.queue)?;
-        let waited_s = u64::from(now_s.saturating_sub(oldest.at_s));
-        (waited_s > timeout_ms.div_ceil(1000)).then_some((tag, timeout_ms))
     }
 }

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{Delivery, EntryBuilder, Message, NewMessage};
 use leveret_topology::{Name, Permission, Refusal, Resource};
@@ -91,13 +90,9 @@ pub(super) fn send_copies(
         return Ok(Vec::new());
     }
     let keys = extra_keys.iter().copied().chain([publish.routing_key]);
-    let mut tokens = tokens(publish.exchange, keys);
+    let tokens = tokens(publish.exchange, keys);
     if tokens.is_empty() {
         return Ok(Vec::new());
-    }
-    if !ClusterFeature::HiddenRoutingKeys.is_on(&client.base) {
-        // Release 0.5.0 finds the consumer by the routing key, and would drop the other copies.
-        tokens = Vec::from_iter(token(publish.exchange, publish.routing_key));
     }
     if tokens.len() > ADDRESSES_MAX {
         return Err(Fault::precondition(format!(
@@ -146,7 +141,7 @@ impl ClientSession {
             None => name.as_bytes() == PSEUDO_QUEUE,
         };
         if !exists {
-            return Err(Refusal::not_found(Resource::queue(&self.session.vhost, name)).into());
+            return Err(Refusal::not_found(Resource::queue(&self.principal.vhost, name)).into());
         }
         Ok(Some(DeclaredQueue {
             name: name.clone(),
@@ -174,7 +169,7 @@ impl SessionChannel {
         // A repeated request keeps the name about which an external backend was asked.
         let drawn = || Name::from(format!("{prefix}{}", client.parts.peers.new_reply_token()));
         let name = client.declaring.get_or_insert_with(drawn).clone();
-        let vhost = client.session.vhost.clone();
+        let vhost = client.principal.vhost.clone();
         client.check(|topology, actor| {
             topology.check_permission(actor, Resource::queue(&vhost, &name), Permission::Read)
         })?;
@@ -344,7 +339,7 @@ impl SessionChannel {
             return;
         };
         let mut edited = PropertiesRef::new(properties).without_original();
-        if client.base.config.stamps_deliveries {
+        if client.base.config.interceptors.stamps_deliveries {
             let so_far = edited.as_deref().unwrap_or(properties);
             edited = super::intercept::with_sent_time(client, so_far).or(edited);
         }

@@ -1,12 +1,12 @@
 //! Acknowledges, rejects and requeues deliveries.
 
+use leveret_cluster::GroupId;
+use leveret_host::blocking::run_blocking;
 use leveret_queue::{ConsumerSlot, QueueId, Settle, SettleCause, Store, UnackedRange};
-use leveret_replication::blocking::run_blocking;
 use leveret_topology::QuorumRules;
 
 use super::deadlines::Holder;
 use super::{DELIVERY_BYTES, SessionChannel, tap};
-use crate::GroupId;
 use crate::clients::traffic::channel::Flow;
 use crate::session::{ClientSession, Fault};
 
@@ -73,7 +73,7 @@ pub struct Modified<'a> {
     pub has_failed: bool,
     /// The message is dead-lettered, and not requeued.
     pub is_undeliverable: bool,
-    /// The annotations to add, from [`put_annotation`](crate::session::put_annotation).
+    /// The annotations to add, from [`put_annotation`](leveret_queue::amendment::put_annotation).
     pub annotations: &'a [u8],
 }
 
@@ -153,8 +153,7 @@ impl SessionChannel {
         Ok(())
     }
 
-    /// Requeues or dead-letters a delivery, outside any transaction. Needs cluster version 6; the
-    /// annotations are kept from version 7 on.
+    /// Requeues or dead-letters a delivery, outside any transaction.
     pub fn modify(
         &mut self,
         client: &mut ClientSession,
@@ -166,20 +165,17 @@ impl SessionChannel {
             return self.check_late(tag);
         };
         if !outcome.annotations.is_empty()
-            && client.keeps_amendments()
             && let Some(group) = client.parts.queues.group_handle(unacked.group)
         {
             let delivery = (unacked.slot, unacked.number);
             group.annotate(unacked.queue, delivery, outcome.annotations, client.now_ms);
         }
-        let settlement = match outcome.is_undeliverable {
-            // Without amendments, a queue takes every dropped delivery for a failed one.
-            true => Settlement::new(
-                Settle::Drop,
-                outcome.has_failed || !client.keeps_amendments(),
-            ),
-            false => Settlement::new(Settle::Requeue, outcome.has_failed),
+        let how = if outcome.is_undeliverable {
+            Settle::Drop
+        } else {
+            Settle::Requeue
         };
+        let settlement = Settlement::new(how, outcome.has_failed);
         add_to_batch(client, &mut self.flow, self.number, settlement, &unacked);
         Ok(())
     }
@@ -217,7 +213,7 @@ pub(super) fn add_to_batch(
 pub(super) fn count_ack(client: &mut ClientSession, flow: &mut Flow, channel: u16, queue: QueueId) {
     client.counts.messages_acknowledged += 1;
     if flow.acked(queue) {
-        client.counted.push(channel);
+        client.changed_channels.push(channel);
     }
 }
 

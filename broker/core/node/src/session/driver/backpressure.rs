@@ -1,9 +1,11 @@
 //! The rules for when a connection's input waits, and the state that listings show for it.
 
+use leveret_stats::Flow;
+
 use super::read_ahead::ReadAhead;
 use super::{ClientProtocol, Status};
 use crate::Reservation;
-use crate::session::{ClientSession, Flow, Lifecycle, Reading};
+use crate::session::{ClientSession, Lifecycle, Reading};
 
 /// A body of this size or larger needs a reservation of memory.
 pub const RESERVED_BYTES_MIN: usize = 256 << 10;
@@ -64,7 +66,7 @@ impl ClientSession {
     /// Starts (`Some`) or ends (`None`) an alarm. The next publish is judged again in both cases,
     /// because the alarm may be of another kind.
     pub(in crate::session) fn set_alarm(&mut self, reason: Option<String>) {
-        self.driver.alarm = reason.filter(|_| !self.session.ignores_alarms);
+        self.driver.alarm = reason.filter(|_| !self.principal.ignores_alarms);
         if self.driver.alarm.is_none() {
             self.driver.read_ahead = None;
         }

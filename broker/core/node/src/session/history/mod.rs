@@ -69,7 +69,7 @@ impl ClientSession {
         bind: ChangeBinding,
         history: Arc<QueueInfo>,
     ) -> Result<Option<Location>, Fault> {
-        let user = self.session.user.clone();
+        let user = self.principal.user.clone();
         let answer = self.ask(Question::Proposal, |parts, reply| {
             let (part, reply) = (Arc::clone(&parts.history), Arc::downgrade(reply));
             let pauses = std::array::from_fn(|_| parts.new_owner());
@@ -303,7 +303,7 @@ impl History {
             priority: properties.priority().unwrap_or(0),
             time_ms: now_ms,
         };
-        if let Some(delayed) = Delayed::split(&self.base, &route, message.properties, &[], false) {
+        if let Some(delayed) = Delayed::split(&self.base, &route, message.properties, false) {
             enqueue_route(
                 entries,
                 &delayed.queues,

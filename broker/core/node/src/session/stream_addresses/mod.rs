@@ -9,9 +9,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_config::StreamSettings;
+use leveret_config::Protocol;
 use leveret_queue::SessionId;
 use leveret_topology::QueueInfo;
 use litemap::LiteMap;
@@ -47,7 +46,7 @@ impl StreamAddresses {
         let body = Some(body).filter(|body| body.len() <= ENDPOINT_BYTES_MAX)?;
         let endpoint = serde_json::from_slice(body).ok()?;
         let peers = &mut self.0.lock().peers;
-        peers.insert(from.node, (from.incarnation, endpoint));
+        peers.insert(from.node, (from.boot, endpoint));
         Some(())
     }
 
@@ -72,7 +71,8 @@ impl Sessions {
         if open.is_empty() && self.stream_addresses.0.lock().own.is_none() {
             return;
         }
-        let (protocols, settings) = (self.protocols(), StreamSettings::of(self.protocols()));
+        let protocols = self.protocols();
+        let settings = &protocols.stream;
         let addresses = |has_tls| {
             let alike = open.iter().filter(move |(_, tls)| *tls == has_tls);
             alike.map(|(address, _)| *address).collect()
@@ -101,7 +101,7 @@ impl Sessions {
                 port: settings.advertised_tls_port,
                 advertises_name: true,
             };
-            own.is_proxied = StreamSettings::is_proxied(protocols);
+            own.is_proxied = protocols.of(Protocol::Stream).proxy_protocol;
             own.name = name.map(String::from);
             own.cluster_host = host.to_owned();
             if let Ok(ip) = host.parse() {
@@ -132,9 +132,6 @@ impl Sessions {
         let Some((own, cluster)) = own.as_ref().zip(self.queues.cluster()) else {
             return;
         };
-        if !DataFeature::StreamAddresses.is_on(&self.base) {
-            return;
-        }
         for peer in cluster.rpc.others() {
             let connection = cluster.rpc.outbound(peer);
             if announced.get(&peer) != Some(&connection)

@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::bootstrap::InitialMembers;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
@@ -13,7 +12,7 @@ use leveret_cluster::power::Power;
 use leveret_cluster::raft::types::epoch_of;
 use leveret_cluster::repair::Standing;
 use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered, address_book};
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 
 use crate::Node;
 use crate::base::clock::boot_id;
@@ -31,7 +30,7 @@ impl ClusterFiles {
     /// Creates the folder if it is missing.
     pub(super) fn create(data_dir: &Path) -> Result<ClusterFiles, String> {
         let files = ClusterFiles {
-            disk: Arc::new(RealDisk),
+            disk: Arc::new(HostDisk),
             dir: data_dir.join("cluster"),
         };
         files
@@ -90,7 +89,7 @@ impl ClusterFiles {
             let address = addresses.iter().find(|a| a.name == *name)?.clone();
             Some(Peer {
                 node,
-                incarnation: None,
+                disk_id: None,
                 address,
             })
         });
@@ -124,17 +123,10 @@ impl ClusterFiles {
     ) -> Arc<Standing> {
         let mut groups = Groups::base_ids(identity.queue_groups.into()).chain([METADATA_GROUP]);
         let has_all_groups = groups.all(|group| recovered.has_raft(group));
-        let process = (identity.node, identity.incarnation, peers.me().boot);
+        let process = (identity.node, identity.disk_id, peers.me().boot);
         let (disk, end) = (Arc::clone(&self.disk), recovered.report.end);
-        let standing = Standing::open(disk, &self.dir, process, end, has_all_groups);
-        if recovered.has_raft(METADATA_GROUP) {
-            let peers = peers.clone();
-            standing.await_finalized(move |peer| {
-                let release = peers.release(peer);
-                release.is_some_and(|release| DataFeature::PeerRepair.is_in(release.versions.min))
-            });
-        }
-        standing
+        let has_run = recovered.has_raft(METADATA_GROUP);
+        Standing::open(disk, &self.dir, process, end, has_run, has_all_groups)
     }
 
     /// Opens the power-loss record, which starts a new log epoch if the machine rebooted without a

@@ -16,7 +16,7 @@ use leveret_queue::capture::QueueCapture;
 use leveret_queue::{EntryBuilder, NewMessage, Replica};
 use leveret_replication::SegmentPin;
 use leveret_replication::leader::ReplicatedGroup;
-use leveret_topology::{Moves, QueueId, QueueInfo, QueueType};
+use leveret_topology::{QueueId, QueueInfo, QueueType};
 use parking_lot::Mutex;
 
 use super::{BackupError, Capture, await_cluster};
@@ -64,18 +64,15 @@ impl Backup {
     ) -> Result<BTreeMap<u64, Vec<GroupId>>, BackupError> {
         let cluster = self.queues.cluster().ok_or(BackupError::Standalone)?;
         self.metadata.await_current_metadata()?;
-        let (groups, has_placement) = {
+        let groups = {
             let topology = self.base.topology();
             let queues = topology.queues().filter(|queue| wanted(queue));
             let groups: BTreeSet<GroupId> = queues.map(|queue| queue.group).collect();
-            (&groups - captured, topology.has_placement())
+            &groups - captured
         };
         let mut plan: BTreeMap<u64, Vec<GroupId>> = BTreeMap::new();
         for group in groups {
-            let node = match has_placement {
-                true => self.choose_holder(cluster, group, &plan)?,
-                false => cluster.groups.id(),
-            };
+            let node = self.choose_holder(cluster, group, &plan)?;
             plan.entry(node).or_default().push(group);
         }
         Ok(plan)
@@ -131,7 +128,7 @@ impl Backup {
         claimed.map_err(|_| BackupError::Busy)?;
         let switches = ids
             .iter()
-            .map(|id| (*id, Moves::of(&self.base.topology()).switches(*id)))
+            .map(|id| (*id, self.base.topology().moves().switches(*id)))
             .collect();
         let claim = Claim {
             groups,
@@ -185,7 +182,7 @@ impl Backup {
         let topology = self.base.topology();
         match switches
             .iter()
-            .find(|(group, before)| Moves::of(&topology).switches(*group) != *before)
+            .find(|(group, before)| topology.moves().switches(*group) != *before)
         {
             Some((group, _)) => Err(BackupError::Moved(*group)),
             None => Ok(Capture { groups, pin }),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leveret_amqp10_codec::message::added::without_failures;
 use leveret_amqp10_codec::without_hidden_keys;
+use leveret_cluster::GroupId;
 use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{EntryBuilder, FIXED_OVERHEAD_BYTES, NewMessage, QueueId, Receipt};
 use leveret_topology::{Budget, DedupBy, Publication, QueueInfo, QueueType, Refusal, Routing};
@@ -20,9 +21,7 @@ use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
 use crate::queues::search::{Content, Death, State, unavailable};
 use crate::session::publisher::ENTRY_BYTES_MAX;
-use crate::{
-    Attributes, Base, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route,
-};
+use crate::{Attributes, Base, Delayed, DuplicateChecks, EntrySink, Submission, enqueue_route};
 
 /// The time for which a batch waits for its commit, and for the end of an alarm.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -120,7 +119,7 @@ impl Batch {
             priority: properties.priority().unwrap_or(0),
             time_ms: now_ms,
         };
-        let delayed = Delayed::split(base, &routed.queues, message.properties, &[], true);
+        let delayed = Delayed::split(base, &routed.queues, message.properties, true);
         if let Some(delayed) = &delayed {
             enqueue_route(
                 self,
@@ -220,7 +219,7 @@ impl Publisher<'_> {
             content.properties = without_mandatory_mark(&content.properties).into();
         }
         // An import and a delay queue may have this header, which no consumer may see.
-        if let Some(hidden) = hide_bcc(&tools.base, &content.properties) {
+        if let Some(hidden) = hide_bcc(&content.properties) {
             content.properties = hidden.into();
         }
         let mut keys = vec![key.to_vec()];
@@ -272,7 +271,7 @@ impl Publisher<'_> {
             .map(crate::session::SessionChannel::expiration);
         Ok(Routed {
             queues,
-            checks: DuplicateChecks::of(&tools.base, rules),
+            checks: DuplicateChecks::of(rules),
             content,
             // Streams and quorum queues keep every message on disk, whatever its delivery mode.
             is_persistent: properties.is_persistent() || self.source.kind != QueueType::Classic,

@@ -7,15 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::name::NodeName;
 use leveret_cluster::version::NEWEST;
-use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
+use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
+use leveret_queue::{Location, Machine, Replica, StoreError};
+use leveret_replication::GroupHost;
+use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
-use leveret_topology::{CloseConnection, Command, DeleteQueue, QueueId, Topology};
+use leveret_topology::{CloseConnection, Command, QueueId, Topology};
 use litemap::LiteMap;
 
 use super::files;
@@ -70,15 +71,10 @@ impl Formation {
             machines.iter().map(|m| m.unjournaled_bytes()).sum(),
         )?;
         let index = metadata.next_index.max(FIRST_INDEX_MIN);
-        match ClusterFeature::EndingQueues.is_on(&self.base) {
-            true => end_exclusive_queues(&mut topology, index)?,
-            false => delete_exclusive_queues(&mut topology, index)?,
-        }
+        end_exclusive_queues(&mut topology, index)?;
         // The features that the node uses must work from the cluster's first moment.
-        if ClusterFeature::StoredClusterVersion.is_on(&self.base) {
-            let keep_version = Command::SetClusterVersion(self.base.cluster_version());
-            keep_version.apply(&mut topology, index)?;
-        }
+        let keep_version = Command::SetClusterVersion(self.base.cluster_version());
+        keep_version.apply(&mut topology, index)?;
         let machines_by_id: Vec<&Machine> = machines.iter().map(|machine| &**machine).collect();
         let mut states = queue_states(&self.base, &mut topology, index, &machines_by_id)?;
         let mut state = index.to_le_bytes().to_vec();
@@ -101,21 +97,6 @@ fn end_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), Conve
     Ok(())
 }
 
-/// Deletes all exclusive queues. A cluster below version 7 has no ending queues.
-fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), ConversionError> {
-    let exclusive = topology.queues().filter(|queue| queue.is_exclusive());
-    let deletes = exclusive.map(|queue| DeleteQueue {
-        vhost: queue.vhost.clone(),
-        name: queue.name.clone(),
-        id: Some(queue.id),
-        keeps_letters: false,
-    });
-    for delete in deletes.collect::<Vec<_>>() {
-        Command::DeleteQueue(delete).apply(topology, index)?;
-    }
-    Ok(())
-}
-
 /// Spreads the queues over the groups of their replica classes, in `topology` too, and returns each
 /// group's encoded state. `machines` are those of the local groups, from group 1 on.
 fn queue_states(
@@ -124,36 +105,42 @@ fn queue_states(
     index: u64,
     machines: &[&Machine],
 ) -> Result<Vec<(GroupId, Vec<u8>)>, ConversionError> {
-    // These groups are never started. They define the ids and the checkpoint format.
-    let groups_per_class = base.config.cluster.queue_groups.into();
-    let session = SessionId {
-        node: files::NODE,
-        incarnation: 0,
-    };
-    let transport = Arc::new(ClusterTransport::default());
-    let cluster = Groups::new(
-        session,
-        groups_per_class,
-        base.bodies(),
-        transport,
-        Default::default(),
-    );
-    let default_replicas = base.config.placement.default_replicas;
+    let groups_per_class: u32 = base.config.cluster.queue_groups.into();
+    let default_replicas = base.config.cluster.placement.default_replicas;
     let placed = topology.place_standalone_queues(index, files::NODE, default_replicas);
     let placed = BTreeMap::from_iter(placed);
-    let mut in_base_groups = [0; 2];
+    let mut in_base_groups = [0_u32; 2];
     // The queues that move from one group to another, with their highest priority levels.
     let mut moves: BTreeMap<(GroupId, GroupId), BTreeMap<u64, u8>> = BTreeMap::new();
     topology.regroup(|queue| {
         let group = placed.get(&queue.id.0).copied().unwrap_or_else(|| {
             let count = &mut in_base_groups[usize::from(queue.durable)];
             *count += 1;
-            cluster.choose_group(*count - 1, queue.durable, false)
+            let first = if queue.durable {
+                MIRRORED_DURABLE
+            } else {
+                MIRRORED_TRANSIENT
+            };
+            first + (*count - 1) % groups_per_class.max(1)
         });
         let moved = moves.entry((queue.group, group)).or_default();
         moved.insert(queue.id.0, settings(queue, NEWEST).max_priority);
         group
     });
+    // These groups are never started. They only encode the checkpoints.
+    let host: Arc<dyn GroupHost> = Arc::new(ClusterTransport::default());
+    let groups: Vec<_> = Groups::base_ids(groups_per_class)
+        .chain(topology.placed_groups().map(|(id, _)| id))
+        .map(|id| {
+            ReplicatedGroup::new(
+                id,
+                files::NODE,
+                Replica::new(),
+                Arc::clone(base.bodies()),
+                Arc::clone(&host),
+            )
+        })
+        .collect();
     let mut replicas: LiteMap<GroupId, Replica> = LiteMap::new();
     let mut unsynced = 0;
     for ((from, group), queues) in moves {
@@ -177,20 +164,11 @@ fn queue_states(
             }
         }
     }
-    let base = cluster
-        .base_groups()
-        .iter()
-        .map(|mirrored| mirrored.group.id());
-    let ids = base.chain(topology.placed_groups().map(|(id, _)| id));
-    let states = ids.map(|id| {
-        let group = &cluster
-            .mirrored(id)
-            .ok_or(ConversionError::NoSuchGroup(id))?
-            .group;
-        group.replace(replicas.remove(&id).unwrap_or_default());
-        Ok((id, group.checkpoint()))
+    let states = groups.iter().map(|group| {
+        group.replace(replicas.remove(&group.id()).unwrap_or_default());
+        (group.id(), group.checkpoint())
     });
-    states.collect()
+    Ok(states.collect())
 }
 
 /// Appends copied messages as a record that a standalone node's recovery ignores.

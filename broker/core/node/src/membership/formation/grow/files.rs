@@ -21,7 +21,7 @@ use leveret_cluster::raft::types::{
 };
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, address_book, is_placed};
-use leveret_config::{Config, PeerDiscovery};
+use leveret_config::Config;
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Covers};
 use leveret_storage::disk::Disk;
@@ -106,7 +106,7 @@ pub(super) fn commit(base: &Base, disk: &dyn Disk, name: NodeName) -> Result<(),
         cluster: random()?,
         queue_groups: base.config.cluster.queue_groups,
         node: NODE,
-        incarnation: super::disk_id(base).0,
+        disk_id: super::disk_id(base).0,
         ..candidate?
     };
     let written = identity.write(disk, &cluster_dir(&base.config));
@@ -178,10 +178,10 @@ fn write_member_files(
     let listed = founders(config)?;
     let own = Peer {
         node: NODE,
-        incarnation: Some(identity.incarnation),
+        disk_id: Some(identity.disk_id),
         address: own_address(config, &identity.name, &listed),
     };
-    if listed.is_empty() && config.cluster.discovery == PeerDiscovery::ClassicConfig {
+    if listed.is_empty() && !config.discovery.backend.is_stateful_set() {
         // This file makes a node without a list start in cluster mode.
         join_file::write(&**disk, &dir, std::slice::from_ref(&own.address))?;
     }

@@ -13,7 +13,7 @@ use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::bootstrap::standalone::{self, Standalone};
 use leveret_cluster::bootstrap::{Answer, InitialMembers, Waiting};
 use leveret_cluster::name::NodeName;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use crate::Readiness;
 use crate::base::cluster_config::{PORT_DEFAULT, SetupError, listed_nodes, own_address};
@@ -130,7 +130,7 @@ impl Formation {
         let disk = Some(super::disk_id(&self.base));
         let mut search = Search::new(&self.base.config, disk).map_err(SetupError::Credentials)?;
         // A node with data must claim the founder's key before the empty nodes that start with it.
-        if self.base.config.discovery.registry.is_some() {
+        if self.base.config.discovery.backend.is_registry() {
             search.notice_timeout = Duration::ZERO;
         }
         if search.may_found()
@@ -153,7 +153,7 @@ impl Formation {
     /// # Errors
     /// Returns the cause of a failure. The next start tries again.
     pub fn convert(&self) -> Result<(), JoinError> {
-        self.convert_on(&RealDisk)
+        self.convert_on(&HostDisk)
             .map_err(|error| JoinError::Conversion(self.base.name().to_string(), error))
     }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
@@ -74,7 +73,7 @@ impl Replicas {
     }
 
     fn recreate_if_due(self: &Arc<Self>, group: GroupId) {
-        let (Some(due), Some(runtime)) = (self.due_recreation(group), self.rpc.runtime()) else {
+        let Some(due) = self.due_recreation(group) else {
             return;
         };
         let mut proposed = self.proposed.lock();
@@ -87,19 +86,18 @@ impl Replicas {
         proposed.insert(group, leveret_host::now());
         drop(proposed);
         let this = Arc::clone(self);
-        leveret_host::spawn_blocking_on(runtime, move || this.recreate_if_lost(due));
+        leveret_host::spawn_blocking_on(self.rpc.runtime(), move || this.recreate_if_lost(due));
     }
 
     /// Proposes a recreation, unless the group's logs show that it can elect a leader. Blocks.
     fn recreate_if_lost(self: &Arc<Self>, due: FormGroup) {
         let (group, generation) = (due.group, due.generation);
-        // Nodes with an older data version cannot be asked.
-        let logs = (DataFeature::PeerRepair.is_on(&self.base)).then(|| self.repair.log_ends(group));
+        let logs = self.repair.log_ends(group);
         if self.due_recreation(group).as_ref() != Some(&due) {
             return;
         }
         let topology = self.base.topology();
-        if logs.is_some_and(|logs| can_elect(&topology, group, &logs)) {
+        if can_elect(&topology, group, &logs) {
             return tracing::info!(
                 group,
                 "a group of non-durable queues has no leader, but a majority may still have its log; waiting for an election"
@@ -113,7 +111,9 @@ impl Replicas {
             "a majority of the nodes lost the log of a group in a power cut; recreating the group, whose non-durable queues have lost their messages"
         );
         // Never resend it: a late command would empty a group that has recovered.
-        self.groups.proposals().submit_once(&form, Box::new(|_| ()));
+        self.groups
+            .proposals()
+            .propose_once(&form, Box::new(|_| ()));
     }
 
     /// Starts the new generation of each group that the metadata has recreated.

@@ -53,6 +53,12 @@ impl MetadataHost for RecordingHost {
     fn node_begun(&self, _: SessionId) {}
 
     fn nodes_changed(&self) {}
+
+    fn frozen(&self) -> FrozenTopology {
+        self.topology.lock().freeze()
+    }
+
+    fn checked(&self, _: CheckId, _: &dyn Fn() -> ReplicaDigest) {}
 }
 
 /// Applies commands, each given with its node and number.
@@ -178,10 +184,10 @@ fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
     config.node.data_dir = dir.path().to_path_buf();
     let (node, _) = crate::startup::start_test_node(
         config,
-        std::sync::Arc::new(leveret_storage::disk::RealDisk),
+        std::sync::Arc::new(leveret_storage::disk::HostDisk),
     )
     .expect("the node starts");
-    let cluster = ClusterNode::for_test(1, node.bodies());
+    let cluster = ClusterNode::for_test(&node, 1);
     let group = &cluster.raft_groups().base_groups()[0].group;
     let mut machine = QueueMachine::new(Arc::clone(group), Box::new(|| 0), 0);
     let create = |queue| {
@@ -247,12 +253,11 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
     config.node.data_dir = dir.path().to_path_buf();
     let (node, _) = crate::startup::start_test_node(
         config,
-        std::sync::Arc::new(leveret_storage::disk::RealDisk),
+        std::sync::Arc::new(leveret_storage::disk::HostDisk),
     )
     .expect("the node starts");
-    let cluster = ClusterNode::for_test(1, node.bodies());
-    node.adopt(&cluster, None, None);
-    node.cluster.get_or_init(|| Arc::clone(&cluster));
+    let cluster = ClusterNode::for_test(&node, 1);
+    node.join(&cluster);
     let mirrored = &cluster.raft_groups().base_groups()[0];
     let beginning = LeaderInit {
         term: 1,

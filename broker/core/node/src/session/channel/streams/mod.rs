@@ -17,7 +17,6 @@ mod tracking;
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use leveret_queue::Start;
 use leveret_topology::{Permission, QueueInfo, QueueType, Resource};
@@ -62,12 +61,8 @@ fn not_found(queue: &QueueInfo) -> Fault {
     )
 }
 
-/// Checks that a queue is a stream, and that every node knows the stream protocol.
-pub(super) fn check_stream(client: &ClientSession, queue: &QueueInfo) -> Result<(), Fault> {
-    client.base.require_version(
-        ClusterFeature::StreamProtocol.since(),
-        "the stream protocol",
-    )?;
+/// Checks that a queue is a stream.
+pub(super) fn check_stream(queue: &QueueInfo) -> Result<(), Fault> {
     match queue.kind {
         QueueType::Stream => Ok(()),
         _ => Err(not_found(queue)),
@@ -87,14 +82,14 @@ fn find_stream(
 ) -> Result<Arc<QueueInfo>, Fault> {
     client.await_metadata()?;
     let (vhost, moves) = (
-        client.session.vhost.clone(),
+        client.principal.vhost.clone(),
         client.parts.queues.moves_version(),
     );
     let stream = client.check(|topology, actor| {
         topology.check_permission(actor, Resource::queue(&vhost, name), permission)?;
         topology.expect_queue(&vhost, name).cloned()
     })?;
-    check_stream(client, &stream)?;
+    check_stream(&stream)?;
     client.submit_if_moved(moves);
     Ok(stream)
 }
