@@ -34,14 +34,6 @@ pub const V1: Version = 1;
 pub const V2: Version = 2;
 /// Adds pulses between nodes and paused replicas.
 pub const V3: Version = 3;
-/// Adds placed groups and learners of the metadata group.
-pub const V4: Version = 4;
-/// Adds delayed messages, deduplication and the exchange type of federation. Release 0.2.0.
-pub const V5: Version = 5;
-/// The version of release 0.3.0. `storage/FORMAT.md` lists what it adds.
-pub const V6: Version = 6;
-/// The version of release 0.4.0. `storage/FORMAT.md` lists what it adds.
-pub const V7: Version = 7;
 /// The oldest version at which a node serves: that of release 0.6.0.
 pub const OLDEST_SERVED: Version = 9;
 /// The newest version that this build supports.

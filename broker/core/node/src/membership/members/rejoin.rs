@@ -17,7 +17,6 @@ use std::sync::Arc;
 use leveret_cluster::address_book;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::repair::Standing;
-use leveret_cluster::version::OLDEST_SERVED;
 use leveret_cluster::wire::hello::random;
 use leveret_storage::disk::{Disk, HostDisk, small};
 
@@ -152,8 +151,7 @@ impl Order {
                 journal: base.store().journal().uuid(),
             };
             address_book::write(&HostDisk, &dir, &peers_of(cluster))?;
-            identity.write(&HostDisk, &dir)?;
-            Ok(base.store().raise_data_version(OLDEST_SERVED)?)
+            Ok(identity.write(&HostDisk, &dir)?)
         };
         adopt().map_err(|error| failed(data_dir, error))
     }
