@@ -144,8 +144,6 @@ features! {
         PeerRepair = 3,
         /// A start checks that each log continues its checkpoint.
         LogContinuity = 3,
-        /// An `amqps` URI without options verifies its server.
-        VerifiedLinks = 6,
         /// The journal has a watermark file.
         Watermark = 6,
         /// Entries and checkpoints may hold the state that otherwise only a queue's leader knows.
