@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_node::Node;
 use leveret_shovel::shovel::Host;
 use leveret_topology::{Command, QueueId, QueueType, ShovelId};
@@ -60,10 +60,6 @@ impl Host for InProcess {
 
     fn dial(&self, trusted: bool) -> DuplexStream {
         leveret_transport::dial(&self.node, &self.amqp, None, trusted)
-    }
-
-    fn verifies_bare_uris(&self) -> bool {
-        leveret_node::link_tls::verifies_bare_uris(self.node.base())
     }
 
     fn keeps_unroutable(&self) -> bool {

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use leveret_host::machine::process_memory;
 use leveret_node::outbox::ChannelReport as ChannelState;
-use leveret_node::{ConnectionInfo, Node, process_memory};
+use leveret_node::{ConnectionInfo, Node};
 use leveret_stats::{
     AlarmReport, Cell, ChannelReport, ChannelTotals, Channels, Churn, ConsumerReport, Flow,
     Histogram, ListenerReport, MessageStats, NodeReport, Window, idle_since,

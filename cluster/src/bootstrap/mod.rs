@@ -15,6 +15,7 @@
 //!
 //! - [`message`]: the encoding of requests and replies.
 //! - [`driver`]: runs the rounds over [`crate::peers`] and answers requests.
+//! - [`outdated`]: finds the nodes of releases beside which this build must not start.
 //! - [`standalone`]: standalone nodes, including members that lost their disk.
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use crate::wire::hello::{ClusterId, NodeId};
 
 pub mod driver;
 pub mod message;
+pub mod outdated;
 pub mod standalone;
 
 /// Maximum initial members, and maximum members in a reply.
@@ -92,7 +94,7 @@ pub struct Member {
     /// Its name.
     pub name: NodeName,
     /// The node's disk id.
-    pub incarnation: u64,
+    pub disk_id: u64,
 }
 
 /// The bootstrap state that a node reports.
@@ -101,14 +103,14 @@ pub enum Answer {
     /// The node belongs to no cluster.
     Candidate {
         /// The node's disk id.
-        incarnation: u64,
+        disk_id: u64,
         /// [`InitialMembers::hash`] of its list.
         list: [u8; 32],
     },
     /// The node has an id in a cluster that is bootstrapping.
     Planned {
         /// The node's disk id.
-        incarnation: u64,
+        disk_id: u64,
         /// The cluster.
         cluster: ClusterId,
     },
@@ -126,17 +128,25 @@ impl Answer {
     pub fn of(identity: &Identity, initial: &InitialMembers, members: &[Member]) -> Answer {
         match identity.phase {
             Phase::Candidate => Answer::Candidate {
-                incarnation: identity.incarnation,
+                disk_id: identity.disk_id,
                 list: initial.hash(),
             },
             Phase::Planned => Answer::Planned {
-                incarnation: identity.incarnation,
+                disk_id: identity.disk_id,
                 cluster: identity.cluster,
             },
             Phase::Member => Answer::Member {
                 cluster: identity.cluster,
                 members: members.to_vec(),
             },
+        }
+    }
+
+    /// The cluster in which the node has an id.
+    fn cluster(&self) -> Option<ClusterId> {
+        match self {
+            Answer::Candidate { .. } => None,
+            Answer::Planned { cluster, .. } | Answer::Member { cluster, .. } => Some(*cluster),
         }
     }
 }
@@ -318,7 +328,7 @@ fn begin(
             return Step::Wait(Waiting::OtherCluster(members));
         }
         let mine = members.iter().find(|member| member.name == identity.name);
-        if mine.is_some_and(|member| member.incarnation != identity.incarnation) {
+        if mine.is_some_and(|member| member.disk_id != identity.disk_id) {
             return Step::Wait(Waiting::Replaced(identity.name.clone()));
         }
         found = Some((via, cluster));
@@ -403,16 +413,14 @@ fn go_on(
     }
     let mut members = Vec::with_capacity(initial.names().len());
     for (at, name) in initial.names().iter().enumerate() {
-        let incarnation = match answers.get(name) {
-            Some(Answer::Candidate { incarnation, .. } | Answer::Planned { incarnation, .. }) => {
-                *incarnation
-            }
-            _ => identity.incarnation,
+        let disk_id = match answers.get(name) {
+            Some(Answer::Candidate { disk_id, .. } | Answer::Planned { disk_id, .. }) => *disk_id,
+            _ => identity.disk_id,
         };
         members.push(Member {
             node: 1 + at as u64,
             name: name.clone(),
-            incarnation,
+            disk_id,
         });
     }
     let to = those(others, answers, |a| {
@@ -448,7 +456,7 @@ pub fn take_plan(
     let Some(own) = own else {
         return Err(format!("{} is not in the plan", identity.name));
     };
-    if own.incarnation != identity.incarnation {
+    if own.disk_id != identity.disk_id {
         return Err(format!("the plan is for another disk of {}", identity.name));
     }
     if initial.first() != Some(from) || plan.list != initial.hash() {

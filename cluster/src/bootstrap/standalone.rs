@@ -24,36 +24,14 @@ const ASK: Duration = Duration::from_secs(2);
 /// No list has this hash, so empty nodes do not bootstrap a cluster without those data.
 pub const WITH_DATA: [u8; 32] = *b"leveret: this node brings data\r\n";
 
-/// The reply to a request that a standalone node does not know. Version 0.1.0 sends the same text.
-pub const UNKNOWN_REQUEST: &str = "this node runs alone";
-
-/// Why a standalone node has refused [`kind::CONVERT`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ConvertRefusal {
-    /// The node's release does not know the request.
-    Unsupported,
-    /// The node cannot convert, for this reason.
-    Declined(String),
-}
-
-impl ConvertRefusal {
-    /// Parses the reply. A node of any release sends only a text.
-    pub fn parse(reason: String) -> ConvertRefusal {
-        match reason.as_str() {
-            UNKNOWN_REQUEST => ConvertRefusal::Unsupported,
-            _ => ConvertRefusal::Declined(reason),
-        }
-    }
-}
-
 /// Handles [`kind::CONVERT`] from the named node. An error is the reason for a refusal.
 pub type Convert = Box<dyn Fn(NodeName) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// Notifies a standalone node that it has a member's name but a different disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replaced {
-    /// The incarnation that the standalone node reported.
-    pub incarnation: u64,
+    /// The disk id that the standalone node reported.
+    pub disk_id: u64,
     /// Whether a majority confirms the membership. False if the sender reaches no majority.
     pub sure: bool,
     /// The other members' addresses.
@@ -65,7 +43,7 @@ pub type Commands = Box<dyn Fn(Bytes) -> BoxFuture<'static, Result<Vec<u8>, Stri
 
 /// A standalone node's handler of [`crate::wire::hello::Purpose::Founding`] connections.
 pub struct Standalone {
-    incarnation: u64,
+    disk_id: u64,
     list: [u8; 32],
     commands: Option<Commands>,
     convert: Option<Convert>,
@@ -75,9 +53,9 @@ pub struct Standalone {
 
 impl Standalone {
     /// Creates the handler for a process. `commands`, if given, executes remote operator commands.
-    pub fn new(incarnation: u64, commands: Option<Commands>) -> Standalone {
+    pub fn new(disk_id: u64, commands: Option<Commands>) -> Standalone {
         Standalone {
-            incarnation,
+            disk_id,
             list: nobody(),
             commands,
             convert: None,
@@ -121,13 +99,13 @@ impl Standalone {
     fn reply(&self, frame: &Frame) -> Result<Vec<u8>, String> {
         match frame.header.kind {
             kind::ASK => Ok(message::encode_answer(&Answer::Candidate {
-                incarnation: self.incarnation,
+                disk_id: self.disk_id,
                 list: self.list,
             })),
             kind::CONVERT => Ok(vec![0]),
             kind::REPLACED => {
                 let notice = message::decode_replaced(&frame.body).map_err(|e| e.to_string())?;
-                if notice.incarnation != self.incarnation {
+                if notice.disk_id != self.disk_id {
                     return Err(
                         "the replacement notice names another incarnation of this node".into(),
                     );
@@ -135,7 +113,7 @@ impl Standalone {
                 self.last_notice.send_replace(Some(notice));
                 Ok(Vec::new())
             }
-            _ => Err(UNKNOWN_REQUEST.into()),
+            _ => Err("this node runs alone".into()),
         }
     }
 }
@@ -162,11 +140,11 @@ pub fn nobody() -> [u8; 32] {
     InitialMembers::new([]).hash()
 }
 
-/// The incarnation of the node at `address`, if it is standalone.
-pub async fn standalone_incarnation(peers: &Peers, address: &NodeAddress) -> Option<u64> {
+/// The disk id of the node at `address`, if it is standalone.
+pub async fn standalone_disk_id(peers: &Peers, address: &NodeAddress) -> Option<u64> {
     let asked = peers.ask(address, kind::ASK, Vec::new(), ASK).await;
     match message::decode_answer(&asked.ok()?.1) {
-        Ok(Answer::Candidate { incarnation, list }) if list == nobody() => Some(incarnation),
+        Ok(Answer::Candidate { disk_id, list }) if list == nobody() => Some(disk_id),
         _ => None,
     }
 }

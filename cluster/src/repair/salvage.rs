@@ -249,23 +249,12 @@ impl Replay {
 }
 
 impl Salvage {
-    /// Locks the store of the member `identity` and reads what is intact. Changes nothing. Blocks.
+    /// Locks the store of the member `identity` and reads what is intact. Gives up each checkpoint
+    /// in whose files `verify` finds damage. Changes nothing. Blocks.
     ///
     /// # Errors
     /// The store is in use, has a newer format, or cannot be read for a reason other than damage.
     pub fn open(
-        config: &LogStoreConfig,
-        disk: Arc<dyn Disk>,
-        identity: &Identity,
-    ) -> Result<Salvage, SalvageError> {
-        Salvage::open_verifying(config, disk, identity, &|_, _, _| Ok(()))
-    }
-
-    /// Like [`Salvage::open`], and gives up each checkpoint in whose files `verify` finds damage.
-    ///
-    /// # Errors
-    /// As for [`Salvage::open`].
-    pub fn open_verifying(
         config: &LogStoreConfig,
         disk: Arc<dyn Disk>,
         identity: &Identity,
@@ -293,7 +282,7 @@ impl Salvage {
             marks: Progress::read(
                 &*disk,
                 &config.dir.join("cluster"),
-                DiskId(identity.incarnation),
+                DiskId(identity.disk_id),
             )
             .marks,
             logs: RwLock::new(replay.logs),
@@ -504,7 +493,7 @@ impl Salvage {
         let (disk, logs) = (&*self.disk, self.logs.read());
         let survey = offline::survey_replay(disk, &self.journal_dir(), self.covered)?;
         let cluster_dir = self.config.dir.join("cluster");
-        let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.incarnation));
+        let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.disk_id));
         progress.end_boot(survey.records_end());
         progress.is_recovering |= self.has_unknown_loss || logs.values().any(|log| log.was_cut);
         let unknown = logs.iter().filter(|(_, log)| log.has_unknown_tail);

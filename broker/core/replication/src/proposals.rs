@@ -13,7 +13,6 @@
 //! further commands wait and then go as one batch. A lone command never waits.
 
 mod entry;
-mod submit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -147,14 +146,30 @@ impl Proposals {
         }
     }
 
-    /// Enqueues as many of the encoded `commands` as fit into one entry, and returns how many.
-    fn enqueue_chain(
+    /// Proposes a command. The callback runs on whichever thread learns the outcome.
+    pub fn propose(&self, command: &Command, on_done: OnOutcome) {
+        self.propose_while(command, Box::new(|| true), on_done);
+    }
+
+    /// Like [`Proposals::propose`], but a new leader gets a no-op instead if `wanted` returns
+    /// `false`. The callback may then receive the no-op's outcome, so nothing may depend on it.
+    pub fn propose_while(&self, command: &Command, wanted: StillWanted, on_done: OnOutcome) {
+        self.enqueue(vec![(command.encode(), (wanted, on_done))]);
+    }
+
+    /// Proposes the first of `commands` as a chain, and returns how many: those that fit into one
+    /// entry, and at least one. The commands that follow a refused one are refused too.
+    ///
+    /// `callbacks` is called for each proposed command in turn, and returns the arguments of
+    /// [`Proposals::propose_while`]. The outcomes may be reported by several threads, in any order.
+    pub fn propose_chain(
         &self,
-        commands: impl Iterator<Item = Vec<u8>>,
+        commands: &[&Command],
         mut callbacks: impl FnMut() -> (StillWanted, OnOutcome),
     ) -> usize {
         let (mut chain, mut bytes) = (Vec::new(), 0);
-        for json in commands.take(BATCH_COMMANDS_MAX) {
+        for command in commands.iter().take(BATCH_COMMANDS_MAX) {
+            let json = command.encode();
             bytes += json.len();
             if bytes > BATCH_BYTES_MAX && !chain.is_empty() {
                 break;
@@ -164,6 +179,12 @@ impl Proposals {
         let count = chain.len();
         self.enqueue(chain);
         count
+    }
+
+    /// Proposes a command to the current metadata leader only. For decisions that this node makes
+    /// as a leader: if one still holds after a leader change, it is made again.
+    pub fn propose_once(&self, command: &Command, on_done: OnOutcome) {
+        self.propose_while(command, Box::new(|| false), on_done);
     }
 
     /// Numbers the encoded commands of a chain, and sends them if the window allows.
@@ -417,10 +438,9 @@ impl Applied {
     }
 
     /// Forgets the sessions of a node's earlier boots, which will resend nothing.
-    pub fn forget_before(&mut self, boot: SessionId) {
-        self.sessions.retain(|session, _| {
-            session.node != boot.node || session.incarnation >= boot.incarnation
-        });
+    pub fn forget_before(&mut self, process: SessionId) {
+        self.sessions
+            .retain(|session, _| session.node != process.node || session.boot >= process.boot);
     }
 
     /// The number of the session's last applied command, or 0.
@@ -433,11 +453,11 @@ impl Applied {
         self.sessions.keys().copied()
     }
 
-    /// Appends `count u32`, then `node u64, incarnation u64, number u64` for each session.
+    /// Appends `count u32`, then `node u64, boot u64, number u64` for each session.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.sessions.len() as u32).to_le_bytes());
         for (session, number) in &self.sessions {
-            for word in [session.node, session.incarnation, *number] {
+            for word in [session.node, session.boot, *number] {
                 out.extend_from_slice(&word.to_le_bytes());
             }
         }
@@ -448,8 +468,8 @@ impl Applied {
         let mut input = ByteReader::new(bytes);
         let mut sessions = BTreeMap::new();
         for _ in 0..input.u32().ok()? {
-            let (node, incarnation) = (input.u64().ok()?, input.u64().ok()?);
-            sessions.insert(SessionId { node, incarnation }, input.u64().ok()?);
+            let (node, boot) = (input.u64().ok()?, input.u64().ok()?);
+            sessions.insert(SessionId { node, boot }, input.u64().ok()?);
         }
         Some((Applied { sessions }, input.rest()))
     }
@@ -464,10 +484,7 @@ mod tests {
 
     use super::*;
 
-    const SESSION: SessionId = SessionId {
-        node: 1,
-        incarnation: 5,
-    };
+    const SESSION: SessionId = SessionId { node: 1, boot: 5 };
 
     #[derive(Default)]
     struct Carried(Mutex<Vec<(Leader, u64)>>);
@@ -497,7 +514,7 @@ mod tests {
         for number in 1..=count {
             let completed = Arc::clone(completed);
             let on_done = Box::new(move |_| completed.lock().push(number));
-            proposals.submit(&command(), on_done);
+            proposals.propose(&command(), on_done);
         }
         (proposals, carried)
     }
@@ -564,7 +581,7 @@ mod tests {
         let client = Arc::new(());
         let waits = Arc::downgrade(&client);
         let wanted = Box::new(move || waits.strong_count() > 0);
-        proposals.submit_while(&command(), wanted, Box::new(|_| ()));
+        proposals.propose_while(&command(), wanted, Box::new(|_| ()));
         proposals.set_leader(Some(leader(2, 4)));
         proposals.set_leader(Some(leader(3, 5)));
         drop(client);
@@ -630,10 +647,7 @@ mod tests {
     fn commands_of_other_sessions_are_ignored() {
         let completed = Completed::default();
         let (proposals, _) = proposals(&completed, 1);
-        let other = SessionId {
-            node: 2,
-            incarnation: 5,
-        };
+        let other = SessionId { node: 2, boot: 5 };
         proposals.applied(10, other, 1, Ok(Outcome::default()));
         assert!(completed.lock().is_empty());
     }
@@ -651,10 +665,7 @@ mod tests {
         assert_eq!(Applied::decode(&bytes), Some((applied.clone(), &[9][..])));
         applied.forget_before(SESSION);
         assert!(!applied.take(SESSION, 2));
-        applied.forget_before(SessionId {
-            node: 1,
-            incarnation: 6,
-        });
+        applied.forget_before(SessionId { node: 1, boot: 6 });
         assert!(applied.take(SESSION, 1));
     }
 }

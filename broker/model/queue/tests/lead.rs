@@ -16,10 +16,7 @@ use leveret_queue::{
 use crate::common::{FakeLink, FakeStore, body_of, id_of, limited, message, spec};
 
 const Q: QueueId = 5;
-const SESSION: SessionId = SessionId {
-    node: 1,
-    incarnation: 1,
-};
+const SESSION: SessionId = SessionId { node: 1, boot: 1 };
 
 /// A group with one queue, whose entries are committed at once.
 struct Group {
@@ -1127,7 +1124,7 @@ fn consumers_that_end_together_pass_nothing_to_each_other() {
             slots.reverse();
         }
         for slot in &slots {
-            group.call(|m, now, s, e| m.silence(Q, *slot, now, s, e));
+            group.call(|m, now, s, e| m.stop_deliveries(Q, *slot, now, s, e));
         }
         for slot in &slots {
             group.call(|m, now, s, e| m.release(Q, *slot, now, s, e));

@@ -1,8 +1,8 @@
 //! Connections, channels and consumers.
 //!
 //! Connections are gathered as for the HTTP API. A peer's report of a channel lacks its pid and the
-//! AMQP types of its consumers' arguments. Each node therefore lists its own channels and consumers,
-//! and `cluster_wide` joins the rows.
+//! AMQP types of its consumers' arguments. Each node therefore lists its own channels and
+//! consumers, and `cluster_wide` joins the rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

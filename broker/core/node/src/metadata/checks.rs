@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::{Command, DeclareQueue, Name, Pattern, QuorumRules, Refusal, SetPolicy, setting};
+use leveret_topology::{
+    Command, DeclareQueue, Name, Pattern, QuorumRules, Refusal, SetPolicy, setting,
+};
 
 use crate::MetadataLog;
 
@@ -199,7 +201,7 @@ mod tests {
         config.node.data_dir = dir.path().to_owned();
         let (node, _) = crate::startup::start_test_node(
             config,
-            std::sync::Arc::new(leveret_storage::disk::RealDisk),
+            std::sync::Arc::new(leveret_storage::disk::HostDisk),
         )
         .unwrap();
         let set = SetPolicy {

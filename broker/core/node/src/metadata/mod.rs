@@ -31,7 +31,6 @@ use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::base::topology::log::internal_error;
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
 use crate::queues::ReadRepair;
-pub use crate::replicas::lease;
 use crate::replicas::mode::{ClusterParts, Mode, State};
 use crate::{Base, QueueGroup, Queues, Rules};
 
@@ -145,7 +144,7 @@ impl MetadataLog {
             Some(cluster) => cluster
                 .groups
                 .proposals()
-                .submit(command, Box::new(on_done)),
+                .propose(command, Box::new(on_done)),
             None => on_done(self.submit_local(command).map(|(outcome, _)| outcome)),
         }
     }

@@ -13,6 +13,7 @@
 use std::borrow::BorrowMut;
 use std::sync::Arc;
 
+use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, SettleRange};
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
@@ -21,7 +22,7 @@ use super::channels::find_mut;
 use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
 use crate::queues::route_entries::enqueue_by_group;
 use crate::session::publisher::{ENTRY_BYTES_MAX, GroupScan, Mark, Pending};
-use crate::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
+use crate::{DuplicateChecks, EntrySink, Submission, enqueue_route};
 
 /// What each further target of a message counts in the in-flight budget of a cluster node. Its few
 /// bytes in the entry would let millions of enqueues pile up for one apply.
@@ -102,7 +103,7 @@ impl ClientSession {
     }
 
     pub(super) fn count_fan_out(&mut self, queues: usize) {
-        self.places += queues;
+        self.fan_out += queues;
         if self.parts.queues.is_replicated() {
             self.fanout_bytes += queues.saturating_sub(1) * TARGET_BYTES;
         }
@@ -125,7 +126,7 @@ impl ClientSession {
     pub(super) fn submit_full_entry(&mut self, group: GroupId) {
         let part = self.batch.group(group);
         let (entry, marks) = (part.entry.take(), std::mem::take(&mut part.marks));
-        self.submit(group, entry, &marks, &[]);
+        self.submit_part(group, entry, &marks, &[]);
     }
 
     /// Submits the batch at the end of a read. A large message for several groups is left to
@@ -166,7 +167,7 @@ impl ClientSession {
             if entry.is_none() && settles.is_empty() {
                 continue;
             }
-            self.submit(group, entry, &marks, &settles);
+            self.submit_part(group, entry, &marks, &settles);
             self.batch.recycle(group, marks, settles);
         }
         self.batch.touched = touched;
@@ -174,7 +175,7 @@ impl ClientSession {
     }
 
     /// Submits one group's part, and records in the batch what its confirms have to wait for.
-    fn submit(
+    fn submit_part(
         &mut self,
         group: GroupId,
         entry: Option<EntryBuilder>,
@@ -197,9 +198,10 @@ impl ClientSession {
         let is_first = self.batch.bytes == 0;
         self.pacing
             .note(&self.publisher, group, &submission, is_first, self.now_ms);
-        match self.publisher.submit(group, submission, self.now_ms) {
+        let queues = &self.parts.queues;
+        match queues.submit(group, submission, &self.outbox, self.now_ms) {
             Ok(receipt) => {
-                self.crowded |= receipt.congested;
+                self.is_congested |= receipt.congested;
                 self.batch.record(receipt, bytes, marks);
                 if let Some(part_bytes) = &mut self.part_bytes {
                     part_bytes.resize(self.batch.sessions.len(), bytes);
@@ -364,9 +366,9 @@ impl ClientSession {
     /// Records the acks and nacks of `pending` for the channel's statistics, and returns the number
     /// of acks.
     fn count_confirms(&mut self, pending: &Pending) -> u64 {
-        let mut count = |count: u64, ok: bool| match self.answered.last_mut() {
+        let mut count = |count: u64, ok: bool| match self.sent_confirms.last_mut() {
             Some((last, sum, was_ok)) if (*last, *was_ok) == (pending.channel, ok) => *sum += count,
-            _ => self.answered.push((pending.channel, count, ok)),
+            _ => self.sent_confirms.push((pending.channel, count, ok)),
         };
         let (mut next, mut confirmed) = (pending.first, 0);
         let end = pending.tag + 1;
@@ -390,18 +392,18 @@ impl ClientSession {
 
     /// Adds the confirms and the unaccepted direct replies to their channels' statistics.
     fn update_channel_stats<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
-        for (number, count, ok) in self.answered.drain(..) {
+        for (number, count, ok) in self.sent_confirms.drain(..) {
             if let Some(channel) = find_mut(channels, number)
                 && channel.stats_mut().answered(count, ok)
             {
-                self.counted.push(number);
+                self.changed_channels.push(number);
             }
         }
-        for (number, returned) in self.missed.drain(..) {
+        for (number, returned) in self.missed_replies.drain(..) {
             if let Some(channel) = find_mut(channels, number)
                 && channel.stats_mut().unroutable(returned)
             {
-                self.counted.push(number);
+                self.changed_channels.push(number);
             }
         }
     }

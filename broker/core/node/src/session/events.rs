@@ -90,7 +90,7 @@ fn consumer(
         report: &report,
         queue: Some(queue),
         vhost: &queue.vhost,
-        user: &client.session.user,
+        user: &client.principal.user,
         channel_pid: Some(pid(client.base.name(), client.id, channel)),
     };
     client.base.events().format.headers(&listed, form)

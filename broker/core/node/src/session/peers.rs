@@ -44,7 +44,7 @@ impl Peers {
             .member()
             .map(|cluster| cluster.groups.session_id())
         {
-            Some(process) => OwnerId::of_node(process.node, process.incarnation, number),
+            Some(process) => OwnerId::of_node(process.node, process.boot, number),
             None => OwnerId::of_node(0, self.base.now_ms(), number),
         }
     }
@@ -63,7 +63,7 @@ impl Peers {
 
     /// The measured syncs and round trips of the cluster.
     pub(super) fn timings(&self) -> Timings {
-        let peers = self.mode.member().and_then(|cluster| cluster.rpc.peers());
+        let peers = self.mode.member().map(|cluster| cluster.rpc.peers());
         peers.map(|peers| peers.timings()).unwrap_or_default()
     }
 

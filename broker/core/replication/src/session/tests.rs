@@ -68,6 +68,8 @@ impl Reply for Slot {
     fn complete(&self, reply: QueueReply) {
         self.0.get_or_init(|| reply);
     }
+
+    fn complete_query(&self, _: leveret_queue::StreamAnswer) {}
 }
 
 /// A transport that records sent messages and woken consumers.
@@ -101,6 +103,14 @@ impl Transport for Sent {
     fn wake(&self, waiters: Vec<Waiter>) {
         self.woken.lock().extend(waiters);
     }
+
+    fn forwarding(&self) -> Arc<Forwarding> {
+        Arc::default()
+    }
+
+    fn relieve(&self, _: GroupId) -> bool {
+        false
+    }
 }
 
 impl Sent {
@@ -120,10 +130,7 @@ impl Sent {
 /// A session without a leader, and its transport.
 fn without_leader() -> (Session, Arc<Sent>) {
     let sent = Arc::new(Sent::default());
-    let me = SessionId {
-        node: 2,
-        incarnation: 1,
-    };
+    let me = SessionId { node: 2, boot: 1 };
     (Session::new(me, 256, sent.clone()), sent)
 }
 
@@ -592,16 +599,29 @@ impl Transport for Busy {
     fn relieve(&self, _: GroupId) -> bool {
         true
     }
+
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
+        self.send(to, group, from, msg);
+    }
+
+    fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
+        None
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
+    fn forwarding(&self) -> Arc<Forwarding> {
+        Arc::default()
+    }
 }
 
 /// Otherwise one thread would send for all others, and starve its own client or peer.
 #[test]
 fn sending_thread_hands_over_after_its_limit() {
     let busy = Arc::new(Busy::default());
-    let me = SessionId {
-        node: 2,
-        incarnation: 1,
-    };
+    let me = SessionId { node: 2, boot: 1 };
     let session = Arc::new(Session::new(me, 256, busy.clone()));
     session.set_leader(Some(LEADER));
     let set = busy.session.set(Arc::downgrade(&session));
@@ -614,19 +634,6 @@ fn sending_thread_hands_over_after_its_limit() {
         session.resume_sending();
     }
     assert_eq!(session.inner.lock().send_queue.len(), 0);
-}
-
-#[test]
-fn deliveries_of_an_unreachable_leader_are_marked_as_redelivered() {
-    let (session, sent) = with_leader();
-    let link = Arc::new(Unlimited::default());
-    let slot = consumes_as(&session, &sent, ConsumerSpec::new(link.clone(), 1));
-    delivers(&session, slot, (1, 11), 10);
-    session.clear_leader_on(LEADER.node);
-    session.mark_deliveries_from(LEADER.node + 1);
-    assert_eq!(link.marks.load(Ordering::Relaxed), 0);
-    session.mark_deliveries_from(LEADER.node);
-    assert_eq!(link.marks.load(Ordering::Relaxed), 1);
 }
 
 /// Moves the clock to `since_ms`, at which a period of 800 ms begins.

@@ -1,6 +1,7 @@
 //! The errors of joining and forming a cluster.
 
 use leveret_cluster::GroupId;
+use leveret_cluster::bootstrap::outdated::OutdatedPeer;
 use leveret_cluster::identity::IdentityError;
 use leveret_cluster::name::{BadName, NodeName};
 use leveret_cluster::peers::DialError;
@@ -52,8 +53,8 @@ pub enum JoinError {
     NoAddress,
     #[error("{0} restarted and is still standalone; its log says why. This node is unchanged")]
     StillStandalone(NodeName),
-    #[error("{0} is a standalone node of version 0.1.0, which cannot be joined. Upgrade it first")]
-    TargetTooOld(NodeName),
+    #[error("{0}. This node is unchanged")]
+    TargetOutdated(#[from] OutdatedPeer),
     #[error("{0} cannot become the first member of a cluster: {1}")]
     ConversionRefused(NodeName, String),
     #[error(
@@ -93,8 +94,6 @@ pub enum JoinError {
 pub enum ConversionError {
     #[error("the queues of group {0}: {1}")]
     Group(GroupId, String),
-    #[error("group {0} cannot be created")]
-    NoSuchGroup(GroupId),
     #[error(
         "it needs {0} MiB of free disk space and has {1} MiB. Free some space, or consume its transient messages"
     )]

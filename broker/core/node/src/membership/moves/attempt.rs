@@ -6,8 +6,8 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_replication::Bundle;
 use leveret_topology::{
-    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, QueueId, QueueInfo,
-    RestoreHold, SHARING_QUEUES_MAX, Topology,
+    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, QueueId, QueueInfo, RestoreHold,
+    SHARING_QUEUES_MAX, Topology,
 };
 
 use super::QueueMover;

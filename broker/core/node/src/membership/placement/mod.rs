@@ -92,14 +92,13 @@ impl Placement {
     /// # Errors
     /// The table refuses the change, or no majority commits it.
     pub fn change_placement(&self, change: PlacementChange) -> Result<(), Refusal> {
-        let not_running = || Refusal::precondition("this node is not running");
-        self.rpc.runtime().ok_or_else(not_running)?;
         if let Some(reason) = self.detector.missing_majority() {
             return Err(Refusal::precondition(reason));
         }
         let outcome = self
             .rpc
             .block_on(self.groups.submit(&change.into(), CHANGE_TIMEOUT));
+        let not_running = || Refusal::precondition("this node is not running");
         outcome.ok_or_else(not_running)?.map(drop)
     }
 }

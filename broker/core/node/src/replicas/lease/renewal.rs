@@ -66,13 +66,6 @@ impl Leases {
         })
     }
 
-    /// Whether deliveries that are written now must have the redelivered flag, because other nodes
-    /// may have given the messages to their consumers.
-    #[inline]
-    pub fn has_lost_deliveries(&self) -> bool {
-        self.delivery_lease.has_expired(self.base.now_ms())
-    }
-
     /// The latest period of the delivery lease for the groups that `leader` leads.
     pub(crate) fn delivery_period(&self, leader: u64) -> LeasePeriod {
         let peer = (leader != self.groups.id()).then_some(leader);
@@ -256,7 +249,7 @@ impl ClusterView for Leases {
     }
 
     fn boot(&self, node: u64) -> Option<u64> {
-        Some(self.rpc.peers()?.state(node).1?.boot)
+        Some(self.rpc.peers().state(node).1?.boot)
     }
 
     fn polled_ms(&self, node: u64) -> Option<u64> {

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use leveret_amqp10_codec::without_hidden_keys;
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
-use leveret_replication::blocking::LONG_BYTES;
 use leveret_topology::{Budget, QueueInfo};
 
 use super::{SessionChannel, intercept, reply_to};
 use crate::clients::reply_routes;
 use crate::queues::routing_keys::hide_bcc;
 use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault, history, originals};
-use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken, run_blocking};
+use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken};
 
 /// A complete message, borrowed from the receive buffer.
 #[derive(Clone, Copy, Debug)]
@@ -399,7 +399,7 @@ impl SessionChannel {
     }
 
     fn check_user_id(client: &ClientSession, user_id: &[u8]) -> Result<(), Fault> {
-        let session = &client.session;
+        let session = &client.principal;
         if user_id == session.user.as_bytes() || session.impersonator {
             return Ok(());
         }
@@ -469,7 +469,7 @@ impl SessionChannel {
     ) {
         client.counts.sized(body_bytes);
         self.flow.skip_confirms(!mode.is_confirmed);
-        let vhost = client.session.vhost.as_str();
+        let vhost = client.principal.vhost.as_str();
         let first = self
             .flow
             .count_publish(client.base.exchange_flows(), vhost, exchange, route);
@@ -651,7 +651,7 @@ impl ClientSession {
                 )
             };
             // One frame can publish many messages, as the COMMIT of STOMP does.
-            let is_overdue = client.places >= FAN_OUT_MAX;
+            let is_overdue = client.fan_out >= FAN_OUT_MAX;
             run_blocking(if is_overdue { LONG_BYTES } else { 0 }, route)
         });
         self.count_steps(budget.used());

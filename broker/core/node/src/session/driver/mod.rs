@@ -19,13 +19,14 @@ mod vhost_block;
 use std::io::IoSlice;
 
 use leveret_protocol::ReplyCode;
+use leveret_queue::memory::{Area, Charge};
+use leveret_stats::Flow;
 
 use self::backpressure::{AwaitedBody, is_blocked, is_suspended, stops_frames};
 use self::read_ahead::{ReadAhead, Search};
 use super::channels::{each, find_mut};
 use super::{
-    Area, Charge, ClientSession, Fault, Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading,
-    SessionChannel,
+    ClientSession, Fault, Heartbeats, Lifecycle, ProtocolConnection, Reading, SessionChannel,
 };
 use crate::clients::outbox::Event;
 
@@ -113,8 +114,8 @@ impl ClientSession {
                 connection,
                 client_id,
                 text,
-                vhost = self.session.vhost.as_str(),
-                user = self.session.user.as_str(),
+                vhost = self.principal.vhost.as_str(),
+                user = self.principal.user.as_str(),
                 client = self.client_name(),
                 "closing a client connection because of an error; its unacknowledged messages \
                  are requeued"

@@ -12,7 +12,7 @@ use leveret_cluster::power::Power;
 use leveret_cluster::raft::types::epoch_of;
 use leveret_cluster::repair::Standing;
 use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered, address_book};
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 
 use crate::Node;
 use crate::base::clock::boot_id;
@@ -30,7 +30,7 @@ impl ClusterFiles {
     /// Creates the folder if it is missing.
     pub(super) fn create(data_dir: &Path) -> Result<ClusterFiles, String> {
         let files = ClusterFiles {
-            disk: Arc::new(RealDisk),
+            disk: Arc::new(HostDisk),
             dir: data_dir.join("cluster"),
         };
         files
@@ -89,7 +89,7 @@ impl ClusterFiles {
             let address = addresses.iter().find(|a| a.name == *name)?.clone();
             Some(Peer {
                 node,
-                incarnation: None,
+                disk_id: None,
                 address,
             })
         });
@@ -123,7 +123,7 @@ impl ClusterFiles {
     ) -> Arc<Standing> {
         let mut groups = Groups::base_ids(identity.queue_groups.into()).chain([METADATA_GROUP]);
         let has_all_groups = groups.all(|group| recovered.has_raft(group));
-        let process = (identity.node, identity.incarnation, peers.me().boot);
+        let process = (identity.node, identity.disk_id, peers.me().boot);
         let (disk, end) = (Arc::clone(&self.disk), recovered.report.end);
         let has_run = recovered.has_raft(METADATA_GROUP);
         Standing::open(disk, &self.dir, process, end, has_run, has_all_groups)

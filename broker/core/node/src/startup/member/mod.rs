@@ -18,11 +18,12 @@ use futures_util::future::{BoxFuture, TryFutureExt};
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::version::OLDEST_SERVED;
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, OpenError, Recovered};
 use leveret_config::Config;
 use leveret_storage::JournalError;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use crate::base::cluster_config::{founders, own_address};
 use crate::membership::formation::discovery::search::Search;
@@ -58,7 +59,7 @@ pub(crate) fn is_undecodable(error: &StartError) -> bool {
 /// cluster mode, and must not be reported as damaged.
 fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
     // A cluster member writes its identity before anything else.
-    match Identity::read(&RealDisk, &data_dir.join("cluster")) {
+    match Identity::read(&HostDisk, &data_dir.join("cluster")) {
         Ok(None) if is_undecodable(error) => standalone_data_error(data_dir),
         _ => error.to_string(),
     }
@@ -74,6 +75,8 @@ pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
 pub struct Member {
     node: Arc<Node>,
     fresh: bool,
+    /// This start has raised the data version of an earlier release.
+    has_old_data: bool,
     recovered: Recovered,
     configured: Vec<NodeAddress>,
     join_targets: Vec<NodeAddress>,
@@ -106,7 +109,7 @@ pub async fn open_member(
         opened = Node::open_member_store(config.clone(), memory_bytes);
     }
     let (member, report) = Member::new(&config, opened, join_targets, presence, validator)?;
-    withdraw_permit(&RealDisk, &config.node.data_dir)
+    withdraw_permit(&HostDisk, &config.node.data_dir)
         .map_err(|e| format!("cannot remove the file damage/give-up: {e}"))?;
     Ok((Member { repaired, ..member }, report))
 }
@@ -134,6 +137,7 @@ impl Member {
         let member = Member {
             node,
             fresh: report.fresh,
+            has_old_data: report.migrates_from.is_some(),
             recovered,
             configured,
             join_targets,
@@ -167,6 +171,7 @@ impl Member {
         let Member {
             node,
             fresh,
+            has_old_data,
             mut recovered,
             configured,
             join_targets,
@@ -189,7 +194,7 @@ impl Member {
         let mut search = None;
         if seeds.is_empty() && node.base.config.discovers_peers() {
             if identity.phase == Phase::Candidate {
-                let disk = Some(DiskId(identity.incarnation));
+                let disk = Some(DiskId(identity.disk_id));
                 search = Some(Search::new(&node.base.config, disk)?);
             } else {
                 seeds = files.last_members(&identity, &own)?;
@@ -260,6 +265,11 @@ impl Member {
 
         announce_and_catch_up(&node, &identity, &own, &known).await?;
         restart_if_epoch_is_stale(&node, cluster.raft_groups())?;
+        let has_old_metadata =
+            identity.phase == Phase::Member && node.base.cluster_version() < OLDEST_SERVED;
+        node.upgrade()
+            .migrate_metadata(cluster.raft_groups(), has_old_data || has_old_metadata)
+            .await;
         if is_forced {
             cluster
                 .membership()
@@ -299,7 +309,7 @@ mod tests {
         for has_checkpoint in [false, true] {
             let (alone, _) = crate::startup::start_test_node(
                 config.clone(),
-                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+                std::sync::Arc::new(leveret_storage::disk::HostDisk),
             )
             .expect("a node alone");
             if has_checkpoint {

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage};
+use leveret_replication::session::Refused;
 use leveret_topology::{Command, QueueInfo, Refusal};
 
 use super::{BackupError, await_cluster};
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
-use crate::{Backup, DuplicateChecks, Refused};
+use crate::{Backup, DuplicateChecks, Submission};
 
 impl Backup {
     /// Whether an alarm blocks publishes to a group. A restore waits meanwhile.
@@ -47,9 +48,12 @@ impl Backup {
             let Some(group) = self.queues.group(id) else {
                 return Ok(false);
             };
-            let submitted =
-                self.queues
-                    .submit_local(group, Some(entry), &[], false, None, self.base.now_ms());
+            let submitted = self.queues.submit_local(
+                group,
+                Submission::unawaited(entry),
+                None,
+                self.base.now_ms(),
+            );
             if !submitted?.refused.is_empty() {
                 return Ok(false);
             }

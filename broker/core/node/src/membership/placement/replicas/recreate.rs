@@ -73,7 +73,7 @@ impl Replicas {
     }
 
     fn recreate_if_due(self: &Arc<Self>, group: GroupId) {
-        let (Some(due), Some(runtime)) = (self.due_recreation(group), self.rpc.runtime()) else {
+        let Some(due) = self.due_recreation(group) else {
             return;
         };
         let mut proposed = self.proposed.lock();
@@ -86,7 +86,7 @@ impl Replicas {
         proposed.insert(group, leveret_host::now());
         drop(proposed);
         let this = Arc::clone(self);
-        leveret_host::spawn_blocking_on(runtime, move || this.recreate_if_lost(due));
+        leveret_host::spawn_blocking_on(self.rpc.runtime(), move || this.recreate_if_lost(due));
     }
 
     /// Proposes a recreation, unless the group's logs show that it can elect a leader. Blocks.
@@ -111,7 +111,9 @@ impl Replicas {
             "a majority of the nodes lost the log of a group in a power cut; recreating the group, whose non-durable queues have lost their messages"
         );
         // Never resend it: a late command would empty a group that has recovered.
-        self.groups.proposals().submit_once(&form, Box::new(|_| ()));
+        self.groups
+            .proposals()
+            .propose_once(&form, Box::new(|_| ()));
     }
 
     /// Starts the new generation of each group that the metadata has recreated.

@@ -144,8 +144,8 @@ pub(super) fn check(
     if !DataFeature::PeerRepair.is_in(version::read(&**disk, data_dir)?) {
         writeln!(
             out,
-            "This node is a member of a cluster whose upgrade is not finalized, so the other nodes \
-             cannot repair it. If it does not start, replace it."
+            "This node is a member of a cluster, and its data are too old for the other nodes to \
+             repair. If it does not start, replace it."
         )?;
         return Ok(Verdict::Damaged);
     }
@@ -166,8 +166,7 @@ pub(super) fn check(
         segment_size_bytes: 0,
         sync_interval_ms: 0,
     };
-    let salvage =
-        Salvage::open_verifying(&config, Arc::clone(disk), &identity, &verify_checkpoint)?;
+    let salvage = Salvage::open(&config, Arc::clone(disk), &identity, &verify_checkpoint)?;
     let losses = losses(&**disk, data_dir, &salvage);
     if losses.is_empty() {
         return Ok(Verdict::Damaged);
