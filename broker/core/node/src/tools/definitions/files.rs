@@ -40,7 +40,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<File>, StartError> {
         } else {
             tracing::warn!(
                 file = %file.display(),
-                "skipped a file in the definitions directory, because it is hidden, named like a \
+                "skipped a file in the definitions directory: it is hidden, named like a \
                  backup or not a regular file. If it holds definitions, give it a name that ends \
                  in .json"
             );
