@@ -66,7 +66,7 @@ impl CtlServer {
     /// # Errors
     /// Fails if the socket cannot be created.
     pub fn start(node: &Arc<Node>) -> Result<CtlServer, String> {
-        let path = node.configuration().node.data_dir.join(SOCKET_NAME);
+        let path = node.config().node.data_dir.join(SOCKET_NAME);
         let listener = listen(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let stop = Arc::new(Notify::new());
         let accepting = leveret_host::spawn(accept(listener, Arc::clone(node), Arc::clone(&stop)));
@@ -134,7 +134,7 @@ fn own_uid(path: &std::path::Path) -> Option<u32> {
 async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
     /// Backoff after a failed accept, which usually means too many open files.
     const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
-    let uid = own_uid(&node.configuration().node.data_dir.join(SOCKET_NAME));
+    let uid = own_uid(&node.config().node.data_dir.join(SOCKET_NAME));
     let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
     loop {
         let Ok(permit) = Arc::clone(&sessions).acquire_owned().await else {

@@ -95,7 +95,7 @@ pub(crate) fn diagnose(
     }
     facts.starting_nodes = node.admin().peers().starting();
     facts.deployment =
-        crate::deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));
+        crate::deployment::detect((!is_remote).then_some(&node.config().node.data_dir));
     facts.services = queries::by_node(
         node,
         &StatusQuery::Service { window_s },

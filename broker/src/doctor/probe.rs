@@ -66,7 +66,7 @@ fn takes_remote_logins(listener: &ListenerReport) -> bool {
 
 /// This node's facts over the last `window_s` seconds.
 pub(crate) fn own(node: &Node, window_s: u64) -> Probe {
-    let (now_ms, config) = (node.now_ms(), node.configuration());
+    let (now_ms, config) = (node.now_ms(), node.config());
     let ([syncs, sync_us], durable) = (sync_totals(node), node.store().journal().durable());
     let history = node.extension::<Mutex<DiskHistory>>().lock();
     let start_ms = now_ms.saturating_sub(window_s.saturating_mul(1000));

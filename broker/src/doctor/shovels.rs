@@ -42,7 +42,7 @@ fn figure(shovel: &ShovelReport, name: &str) -> u64 {
 /// The shovel's parameter, or its entry in this node's configuration.
 fn definition(node: &Node, ShovelReport { vhost, name, .. }: &ShovelReport) -> Option<Definition> {
     if vhost.is_empty() {
-        let mut all = node.configuration().shovels.static_terms.iter();
+        let mut all = node.config().shovels.static_terms.iter();
         let (_, term) = all.find(|(known, _)| known.as_str() == name.as_str())?;
         return configured::parse(name, term).ok();
     }

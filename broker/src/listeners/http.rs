@@ -153,7 +153,7 @@ pub(crate) fn open(
         if endpoint.http.port.is_none() && endpoint.http.tls_port.is_none() {
             continue;
         }
-        let serving = match endpoint.open(node.configuration(), runtime, None) {
+        let serving = match endpoint.open(node.config(), runtime, None) {
             Ok(serving) => Some(serving),
             // A taken default port is not fatal, so that a second broker on the host needs no
             // settings.
@@ -186,7 +186,7 @@ pub(crate) fn follow_plugins(node: &Node) -> Result<(), String> {
     let Some((listeners, plugins)) = listeners.zip(plugin_list::get()) else {
         return Ok(());
     };
-    let (config, runtime, mut result) = (node.configuration(), &listeners.runtime, Ok(()));
+    let (config, runtime, mut result) = (node.config(), &listeners.runtime, Ok(()));
     let mut all = listeners.all.lock();
     for (endpoint, serving) in all.iter_mut() {
         let mut moved = endpoint.clone();

@@ -53,7 +53,7 @@ pub(crate) fn addresses(node: &Node) -> Vec<(Protocol, LocalAddr)> {
 pub(crate) async fn bind(node: &Node) -> Result<(), String> {
     let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
     for protocol in Protocol::OPTIONAL {
-        if let Some(listener) = node.configuration().listener(protocol) {
+        if let Some(listener) = node.config().listener(protocol) {
             let bound = Listeners::bind(&listener).await;
             let bound = bound.map_err(|error| format!("{}: {error}", protocol.plugin()))?;
             sockets.bound.insert(protocol, bound);
@@ -128,7 +128,7 @@ fn settings_of(node: &Node, protocol: Protocol) -> Protocols {
     // Under `rabbitmq-server`, a plugin that only the data directory names stays on loopback,
     // because RabbitMQ would not open it at all.
     settings.all_interfaces &= plugin_list::get().is_none() || settings.of(protocol).is_enabled;
-    let plugins = explicit_plugins(&node.configuration().node.data_dir).unwrap_or_default();
+    let plugins = explicit_plugins(&node.config().node.data_dir).unwrap_or_default();
     for plugin in Protocol::OPTIONAL {
         if plugins.iter().any(|name| implies(name, plugin.plugin())) {
             settings.enable(plugin);
@@ -143,7 +143,7 @@ async fn reconcile(node: &Arc<Node>) {
     let mut sockets = state.sockets.lock().await;
     for protocol in Protocol::OPTIONAL {
         let settings = settings_of(node, protocol);
-        let wanted = node.configuration().listener_with(protocol, &settings);
+        let wanted = node.config().listener_with(protocol, &settings);
         if sockets.settings.get(&protocol) != wanted.as_ref().map(|listener| &listener.net) {
             sockets.settings.remove(&protocol);
             sockets.bound.remove(&protocol);
@@ -154,7 +154,7 @@ async fn reconcile(node: &Arc<Node>) {
         }
         let Some(listener) = wanted else {
             state.addresses.lock().remove(&protocol);
-            match node.configuration().obstacle(protocol, &settings) {
+            match node.config().obstacle(protocol, &settings) {
                 Some(setting) => admission::record_bad_setting(node, protocol, setting),
                 None => admission::forget(node, protocol),
             }

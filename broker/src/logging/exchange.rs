@@ -16,7 +16,7 @@ static LOST: AtomicU64 = AtomicU64::new(0);
 
 /// Publishes the process's log through `node`, if its settings ask for that.
 pub(crate) fn attach(node: &Node) {
-    if node.configuration().log.exchange.is_on {
+    if node.config().log.exchange.is_on {
         SINK.get_or_init(|| node.base().log_sink());
     }
 }

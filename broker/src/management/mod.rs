@@ -87,7 +87,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         listeners: None,
         api: Arc::clone(&api),
     };
-    let (config, restrictions) = (node.configuration(), node.rules().restrictions());
+    let (config, restrictions) = (node.config(), node.rules().restrictions());
     let endpoints = [
         Endpoint {
             family: "management",

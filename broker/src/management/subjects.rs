@@ -137,7 +137,7 @@ impl LocalNode for NodeSubjects {
     }
 
     fn config(&self) -> &Config {
-        self.node.configuration()
+        self.node.config()
     }
 
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {

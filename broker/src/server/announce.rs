@@ -19,12 +19,7 @@ pub(super) fn started(node: &Node, accepts_clients: bool) {
     let host = node.name().rsplit('@').next().unwrap_or_default();
     for (address, protocol) in node.admin().addresses().http_listeners() {
         if matches!(protocol.as_str(), "http" | "https") {
-            let url = page_url(
-                &protocol,
-                address,
-                host,
-                &node.configuration().management.path,
-            );
+            let url = page_url(&protocol, address, host, &node.config().management.path);
             tracing::info!(%url, "serving the web page and the HTTP API");
         }
     }

@@ -186,7 +186,7 @@ fn log_recovery(node: &Node, report: &StartReport, took: Duration) {
     }
     tracing::info!(
         node = node.name(),
-        data_dir = %node.configuration().node.data_dir.display(),
+        data_dir = %node.config().node.data_dir.display(),
         queues = report.queues,
         messages = report.messages,
         records = report.recovery.records,

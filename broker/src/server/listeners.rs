@@ -48,9 +48,8 @@ const OPENING_MAX_MS: u64 = 2_000;
 /// Clients are disconnected while the node cannot reach a majority (`cluster_partition_handling =
 /// pause_minority`), or while an operator has stopped or drained it.
 pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<Serving>) {
-    let ignores_partitions =
-        node.configuration().cluster.partition_handling == PartitionHandling::Ignore;
-    let grace = Duration::from_millis(node.configuration().cluster.minority_grace_ms);
+    let ignores_partitions = node.config().cluster.partition_handling == PartitionHandling::Ignore;
+    let grace = Duration::from_millis(node.config().cluster.minority_grace_ms);
     let mut disconnected_ms = 0;
     let mut stopped = None;
     let mut failed = None;
@@ -125,7 +124,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             {
                 let listeners = match &stopped {
                     Some(stopped) => Listeners::again(stopped).await,
-                    None => Listeners::bind(&node.configuration().amqp_listener()).await,
+                    None => Listeners::bind(&node.config().amqp_listener()).await,
                 };
                 match listeners {
                     Ok(listeners) => {

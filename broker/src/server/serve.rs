@@ -30,7 +30,7 @@ struct Services {
 
 /// Binds the configured listeners of all protocols, and returns those of AMQP.
 async fn bind(node: &Node) -> Result<Listeners, String> {
-    let listeners = Listeners::bind(&node.configuration().amqp_listener())
+    let listeners = Listeners::bind(&node.config().amqp_listener())
         .await
         .map_err(|e| e.to_string())?;
     optional::bind(node).await?;
@@ -70,7 +70,7 @@ pub(super) async fn serve(
     frontend: &dyn Frontend,
 ) -> Result<(), String> {
     let mut signals = super::signal::armed(signals).await;
-    leveret_topology::wording::choose(node.configuration().compatibility().has_reworded_texts);
+    leveret_topology::wording::choose(node.config().compatibility().has_reworded_texts);
     let started = bind(&node).await;
     let vhost_bytes = Arc::clone(node.vhost_bytes()).start();
     let calls = Arc::clone(node.calls()).start();
@@ -183,7 +183,7 @@ pub(super) async fn serve(
     if let Some(serving) = serving {
         serving.stop().await;
     }
-    let timeout = Duration::from_millis(node.configuration().node.shutdown_timeout_ms);
+    let timeout = Duration::from_millis(node.config().node.shutdown_timeout_ms);
     // HTTP requests and traces need their in-process connections, and a node that has not failed.
     if let Some(management) = management {
         let grace = failure.as_ref().map_or(timeout, |_| Duration::ZERO);

@@ -103,9 +103,7 @@ const THREADS_MAX: usize = 16;
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     let build = || {
         Builder::new_multi_thread()
-            .worker_threads(
-                (leveret_node::worker_threads(node.configuration()) / 2).clamp(1, THREADS_MAX),
-            )
+            .worker_threads((leveret_node::worker_threads(node.config()) / 2).clamp(1, THREADS_MAX))
             .max_blocking_threads(4)
             .thread_name("shovels")
             .enable_all()
@@ -198,7 +196,7 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
         }
         if seen.replace(assignment).is_none() {
             // As in RabbitMQ, a static shovel runs on each node that has it in its configuration.
-            for (name, term) in &node.configuration().shovels.static_terms {
+            for (name, term) in &node.config().shovels.static_terms {
                 let key = (configured::VHOST.into(), name.as_str().into());
                 of(&node).reconcile_one(key, Some(term.as_str().into()), start);
             }
@@ -283,7 +281,7 @@ fn spawn_shovel(
     };
     let task = match definition {
         Ok(mut definition) => {
-            if node.configuration().shovels.is_predeclared {
+            if node.config().shovels.is_predeclared {
                 default_to_predeclared(&mut definition, &value);
             }
             let host: Arc<InProcess> = Arc::clone(host);

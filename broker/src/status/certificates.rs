@@ -21,7 +21,7 @@ pub struct TlsFiles {
 
 /// The certificate files of all TLS listeners, including the inter-node listener.
 pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
-    let config = node.configuration();
+    let config = node.config();
     let of = |port: u16, tls: &TlsConfig| {
         Some(TlsFiles {
             port,

@@ -10,5 +10,5 @@ pub(crate) mod streams;
 
 /// The value of `cluster_formation.target_cluster_size_hint`.
 pub(crate) fn target_cluster_size(node: &leveret_node::Node) -> Option<usize> {
-    node.configuration().discovery.target_size?.try_into().ok()
+    node.config().discovery.target_size?.try_into().ok()
 }

@@ -192,7 +192,7 @@ pub fn listeners(node: &Node) -> Vec<ListenerReport> {
 }
 
 fn inter_node_listeners(node: &Node) -> impl Iterator<Item = ListenerReport> {
-    let has_tls = node.configuration().cluster.tls.cert_file.is_some();
+    let has_tls = node.config().cluster.tls.cert_file.is_some();
     let protocol = if has_tls {
         "clustering/ssl"
     } else {
@@ -305,11 +305,11 @@ pub fn own(node: &Node) -> NodeReport {
             disk: node.alarms().disk(),
             minority: node.alarms().minority(),
         },
-        db_dir: node.configuration().node.data_dir.display().to_string(),
-        config_files: node.configuration().files.clone(),
+        db_dir: node.config().node.data_dir.display().to_string(),
+        config_files: node.config().files.clone(),
         listeners,
         connections: connections.len() as u64,
-        connection_max: node.configuration().net.connection_max,
+        connection_max: node.config().net.connection_max,
         channels: channels.map(|n| n as u64).sum(),
         publishers: connections.iter().map(|c| publishers(node, c)).sum(),
         stats: message_stats(&counts),

@@ -64,7 +64,7 @@ fn exchange_name(segment: &str) -> Result<Name> {
 /// Refuses a body with a field that is not `known`, because that is usually a misspelled one.
 fn check_fields(client: &ClientSession, body: Value<'_>, known: &[&str]) -> Result<()> {
     let mut fields = body.pairs().map(|(key, _)| key.text().unwrap_or_default());
-    let mode = client.configuration().compatibility();
+    let mode = client.config().compatibility();
     match fields.find(|field| !known.contains(field)) {
         Some(field) if mode.refuses_unknown_fields => Err(bad_request(format!(
             "unknown field {field:?}; the fields are {}",

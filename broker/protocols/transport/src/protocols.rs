@@ -82,7 +82,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
     let limit = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
     if protocol == Protocol::Amqp {
         let opening = async {
-            let net = &node.configuration().net;
+            let net = &node.config().net;
             let header = read_header(&mut stream).await?;
             if !optional_proxy::has_begun(&header, &peer, net) {
                 return Some(header);

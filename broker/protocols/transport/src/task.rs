@@ -123,7 +123,7 @@ impl Start {
         let settings = node.sessions().protocols().of(protocol.carried());
         let timeout = settings
             .login_timeout_ms
-            .or(node.configuration().net.handshake_timeout_ms);
+            .or(node.config().net.handshake_timeout_ms);
         Start {
             login_by_ms: timeout.map_or(u64::MAX, |ms| node.now_ms() + ms),
             input: Vec::new(),

@@ -283,7 +283,7 @@ pub fn status(node: &Node) -> Result {
     let tags = node.topology().global_parameter("cluster_tags").cloned();
     let value = json!({
         "cluster_name": cluster,
-        "cluster_tags": tags.unwrap_or_else(|| json!(node.configuration().cluster.tags.to_pairs())),
+        "cluster_tags": tags.unwrap_or_else(|| json!(node.config().cluster.tags.to_pairs())),
         "cpu_cores": map(cores.collect()),
         "disk_nodes": nodes.iter().map(|n| n.name.as_str()).collect::<Vec<_>>(),
         "ram_nodes": [],

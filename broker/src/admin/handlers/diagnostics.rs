@@ -68,7 +68,7 @@ pub(super) fn is_secret(name: &str) -> bool {
 
 /// `environment`: the effective value of every setting, with secrets masked.
 pub fn environment(node: &Node) -> Result {
-    let mut all: Vec<(String, String)> = node.configuration().effective();
+    let mut all: Vec<(String, String)> = node.config().effective();
     for (name, value) in &mut all {
         if is_secret(name) || leveret_config::has_url_credentials(value) {
             "********".clone_into(value);
@@ -110,7 +110,7 @@ pub fn variables(node: &Node) -> Result {
 
 /// The node's log file, if it has one.
 fn log_file(node: &Node) -> Option<PathBuf> {
-    let log = &node.configuration().log;
+    let log = &node.config().log;
     let file = log.file.as_ref()?;
     Some(
         log.dir
@@ -197,7 +197,7 @@ fn tail(path: &Path, lines: usize) -> std::io::Result<String> {
 
 /// The log's destinations: the file and the console.
 pub fn log_destinations(node: &Node) -> Vec<String> {
-    let log = &node.configuration().log;
+    let log = &node.config().log;
     let file = log_file(node).map(|path| path.display().to_string());
     let mut paths: Vec<String> = file.into_iter().collect();
     if log.console {
@@ -215,7 +215,7 @@ pub fn log_destinations(node: &Node) -> Vec<String> {
 pub fn log(node: &Node, request: &Request) -> Result {
     let mut paths = log_destinations(node);
     if request.flag("all") {
-        let files = crate::logging::category_files(node.configuration(), log_file(node).as_deref());
+        let files = crate::logging::category_files(node.config(), log_file(node).as_deref());
         paths.extend(files.keys().map(|path| path.display().to_string()));
     }
     let text: String = paths.iter().map(|path| format!("{path}\n")).collect();

@@ -41,7 +41,7 @@ pub fn arguments() -> Result {
 
 /// `discover_peers`: the nodes listed in the configuration.
 pub fn peers(node: &Node) -> Result {
-    let named = &node.configuration().cluster.nodes;
+    let named = &node.config().cluster.nodes;
     if named.is_empty() {
         return Ok(Output::Message("No peers discovered".to_owned()).into());
     }
@@ -55,7 +55,7 @@ pub fn peers(node: &Node) -> Result {
 
 /// `erlang_cookie_hash`: the hash that RabbitMQ would print for the same cookie.
 pub fn cookie_hash(node: &Node) -> Result {
-    let file = node.configuration().cluster.cookie_file.as_deref();
+    let file = node.config().cluster.cookie_file.as_deref();
     let file = file.ok_or_else(|| {
         let text = "the node has no cookie: cluster.cookie_file is not set";
         Failure::new(exit::UNAVAILABLE, text)

@@ -220,7 +220,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
     let memory = leveret_host::machine::process_memory();
     let space = node.store().journal().space();
     let free = space.map_or(0, |space| space.available_bytes);
-    let data_dir = node.configuration().node.data_dir.display().to_string();
+    let data_dir = node.config().node.data_dir.display().to_string();
     let (queues, vhosts) = {
         let topology = node.topology();
         (topology.queues().count(), topology.vhosts().count())
@@ -286,7 +286,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
     );
     section(&mut text, "Totals", &body);
     // A node with this certificate neither makes nor accepts plain connections to its peers.
-    let inter_node_tls = node.configuration().cluster.tls.cert_file.is_some();
+    let inter_node_tls = node.config().cluster.tls.cert_file.is_some();
     let state = if inter_node_tls {
         "enabled"
     } else {
@@ -314,7 +314,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
         "node_name": node.name(),
         "data_directory": data_dir,
         "active_plugins": active,
-        "config_files": node.configuration().files,
+        "config_files": node.config().files,
         "log_files": logs,
         "file_descriptors": {
             "total_used": fd_used, "total_limit": fd_total,

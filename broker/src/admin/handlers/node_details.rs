@@ -49,7 +49,7 @@ pub(crate) fn add(node: &Node, report: &mut NodeReport, is_full: bool) {
     if !is_full {
         return;
     }
-    let config = node.configuration();
+    let config = node.config();
     report.run_queue = runnable_threads();
     report.silence_ms = config.cluster.silence_ms;
     report.log_files = super::diagnostics::log_destinations(node);

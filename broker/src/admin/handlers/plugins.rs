@@ -28,7 +28,7 @@ fn file_error(error: std::io::Error) -> Failure {
 
 /// The plugins that the data directory names.
 fn stored(node: &Node) -> Result<BTreeSet<String>> {
-    event_backlog::explicit_plugins(&node.configuration().node.data_dir).map_err(file_error)
+    event_backlog::explicit_plugins(&node.config().node.data_dir).map_err(file_error)
 }
 
 /// The switched plugins in the list of `rabbitmq-server`.
@@ -63,7 +63,7 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
         names.retain(|name| !is_switched(name) || !request.args.contains(name));
     }
     if names != before {
-        let path = node.configuration().node.data_dir.join(EXPLICIT_FILE);
+        let path = node.config().node.data_dir.join(EXPLICIT_FILE);
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
         small::replace(&HostDisk, &path, text.as_bytes()).map_err(file_error)?;
     }
@@ -98,8 +98,7 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
         ));
     }
     let has_events = plugin_list::get().map(|list| list.has_events);
-    if events_on == Some(false) && has_events.unwrap_or(node.configuration().event_exchange.enabled)
-    {
+    if events_on == Some(false) && has_events.unwrap_or(node.config().event_exchange.enabled) {
         text.push_str(
             "\nThe next start enables the event exchange again. To prevent that, unset \
              leveret.event_exchange.",
@@ -280,11 +279,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
             .any(|name| name == protocol.plugin() || name == protocol.carried().plugin())
     };
     let configured = optional::configured(node);
-    let is_configured = |protocol| {
-        node.configuration()
-            .listener_with(protocol, &configured)
-            .is_some()
-    };
+    let is_configured = |protocol| node.config().listener_with(protocol, &configured).is_some();
     if let Some(kept) = Protocol::OPTIONAL
         .into_iter()
         .find(|protocol| is_named(*protocol) && is_configured(*protocol))
@@ -339,7 +334,7 @@ pub fn set(node: &Node, request: &Request) -> Result {
 /// `directories`. The file is the one in which `enable` records a plugin.
 pub fn directories(node: &Node) -> Result {
     let listed = plugin_list::get().and_then(|list| list.file.clone());
-    let file = listed.unwrap_or_else(|| node.configuration().node.data_dir.join(EXPLICIT_FILE));
+    let file = listed.unwrap_or_else(|| node.config().node.data_dir.join(EXPLICIT_FILE));
     let file = file.display().to_string();
     let text = format!(
         "Plugin archives directory: (none: plugins are built in)\n\

@@ -159,7 +159,7 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
         "committed_offset",
         "committed_chunk_id",
     ];
-    let width = 4 + usize::from(node.configuration().compatibility().shows_committed_offset);
+    let width = 4 + usize::from(node.config().compatibility().shows_committed_offset);
     let of_member = |row: Vec<Value>| {
         let [name, state, last_index, ..] = &*row else {
             return row;

@@ -100,7 +100,7 @@ pub fn add_super_stream(node: &Node, request: &Request) -> Result {
     let partitioning = options
         .binding_keys
         .map_or(Partitioning::Count(options.partitions), Partitioning::Keys);
-    let limit = node.configuration().protocols.stream.partitions_max;
+    let limit = node.config().protocols.stream.partitions_max;
     let keys = partitioning.keys(limit).map_err(failed)?;
     let vhost = find_vhost(node, request.vhost())?;
     let place = |order, declare: &mut _| node.queues().place_partition(name, order, declare);

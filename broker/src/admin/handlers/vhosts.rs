@@ -67,7 +67,7 @@ pub fn list(node: &Node, request: &Request) -> Result {
     let vhosts = topology.vhosts().map(|vhost| ListedVhost {
         vhost,
         mode: mode(node),
-        defaults_to_quorum: node.configuration().queues.defaults_to_quorum,
+        defaults_to_quorum: node.config().queues.defaults_to_quorum,
         nodes: &nodes,
         is_in_minority,
     });

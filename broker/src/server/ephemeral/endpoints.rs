@@ -86,7 +86,7 @@ pub(crate) fn urls(
     node: &Node,
     listeners: &BTreeMap<String, SocketAddr>,
 ) -> BTreeMap<String, String> {
-    let (config, protocols) = (node.configuration(), node.sessions().protocols());
+    let (config, protocols) = (node.config(), node.sessions().protocols());
     let access = &config.access;
     let [user, password, vhost] = [
         &access.default_user,
@@ -132,7 +132,7 @@ pub(crate) fn urls(
 
 /// The JSON object that the node prints when it is ready.
 pub(super) fn describe(node: &Node, listeners: &BTreeMap<String, SocketAddr>) -> Value {
-    let config = node.configuration();
+    let config = node.config();
     let access = &config.access;
     let urls = urls(node, listeners).into_iter();
     let mut object: Map<_, _> = urls.map(|(name, url)| (name, url.into())).collect();

@@ -84,7 +84,7 @@ impl Frontend for ControlSlot {
     }
 
     fn http(&self, node: &Arc<Node>) -> Result<Option<Management>, String> {
-        let listener = node.configuration().management.tcp_listener();
+        let listener = node.config().management.tcp_listener();
         listener
             .map(|_| management::start(node, &Handle::current()))
             .transpose()

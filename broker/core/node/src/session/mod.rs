@@ -242,7 +242,7 @@ pub struct ClientSession {
 impl ClientSession {
     /// The node's configuration.
     #[inline]
-    pub fn configuration(&self) -> &Config {
+    pub fn config(&self) -> &Config {
         &self.base.config
     }
 

@@ -246,8 +246,7 @@ pub(super) fn adapt(node: &Node, declare: &mut DeclareQueue) {
     let default = vhost
         .and_then(VHost::default_queue_type)
         .unwrap_or_default();
-    let has_default =
-        default != QueueType::Classic || node.configuration().queues.defaults_to_quorum;
+    let has_default = default != QueueType::Classic || node.config().queues.defaults_to_quorum;
     if has_default && !declare.arguments.contains(setting::QUEUE_TYPE.argument) {
         make_classic(declare);
     }

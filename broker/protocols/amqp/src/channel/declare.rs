@@ -36,7 +36,7 @@ impl Channel {
                 arguments: m.arguments,
             }),
         };
-        let mode = core.client.configuration().compatibility();
+        let mode = core.client.config().compatibility();
         let at = result.map_err(|fault| match fault.code {
             ReplyCode::CommandInvalid if mode.unknown_types_close_channels => {
                 Fault::precondition(fault.text)

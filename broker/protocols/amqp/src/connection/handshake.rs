@@ -42,7 +42,7 @@ const VHOST_PROPERTY: &str = "leveret.vhost";
 
 /// The maximum frame size until connection.tune-ok.
 pub(super) fn initial_frame_max(client: &ClientSession) -> u32 {
-    let config = client.configuration();
+    let config = client.config();
     let is_in_process = client.peer().is_some_and(|peer| peer.within);
     let is_given = config.explicit.initial_frame_max;
     let has_tokens = client.accepts_tokens() && (is_in_process || !is_given);
@@ -116,13 +116,7 @@ impl Connection {
     /// and refused later if there is no client certificate.
     fn mechanisms(&self) -> impl Iterator<Item = Mechanism> + '_ {
         let tls = self.core.client.peer().is_some_and(|peer| peer.tls);
-        let configured = self
-            .core
-            .client
-            .configuration()
-            .access
-            .mechanisms
-            .as_slice();
+        let configured = self.core.client.config().access.mechanisms.as_slice();
         let within = self.core.client.peer().is_some_and(|peer| peer.within);
         let offered = if within {
             &[Mechanism::Plain]
@@ -194,7 +188,7 @@ impl Connection {
     }
 
     fn tune(&mut self) {
-        let limits = &self.core.client.configuration().limits;
+        let limits = &self.core.client.config().limits;
         let tune = ConnectionTune {
             channel_max: limits.channel_max,
             frame_max: limits.frame_max,
@@ -228,7 +222,7 @@ impl Connection {
 
     /// Handles connection.tune-ok. The client may lower the offered limits but not exceed them.
     fn tune_ok(&mut self, m: &ConnectionTuneOk) {
-        let limits = &self.core.client.configuration().limits;
+        let limits = &self.core.client.config().limits;
         let within = |asked: u32, offered: u32| offered == 0 || (asked != 0 && asked <= offered);
         if !within(m.frame_max, limits.frame_max)
             || (m.frame_max != 0 && m.frame_max < leveret_protocol::frame::FRAME_MIN_SIZE)

@@ -412,7 +412,7 @@ impl Connection {
                     self.ensure_queue(queue, Usage::Target)?;
                 }
                 self.client.check_exchange(&address.exchange)?;
-                let mode = self.client.configuration().compatibility();
+                let mode = self.client.config().compatibility();
                 if let Some(queue) = queue {
                     self.client.queue_info(queue)?;
                 } else if let Some(reply_address) = address.queue()

@@ -35,7 +35,7 @@ pub fn initial_frame_max(client: &ClientSession) -> usize {
     } else {
         LOGIN_FRAME_BYTES
     };
-    client.configuration().limits.initial_frame_max.max(least) as usize
+    client.config().limits.initial_frame_max.max(least) as usize
 }
 
 /// Reads a response of RFC 4616: an authorisation identity, a user and a password.
@@ -76,13 +76,7 @@ impl Connection {
             .client
             .peer()
             .is_some_and(|peer| peer.certificate_name.is_some());
-        let configured = self
-            .client
-            .configuration()
-            .access
-            .mechanisms
-            .iter()
-            .copied();
+        let configured = self.client.config().access.mechanisms.iter().copied();
         let usable = configured
             .filter(|it| *it == Mechanism::Plain || *it == Mechanism::External && has_certificate);
         usable
@@ -137,7 +131,7 @@ impl Connection {
             );
             return Err(Error::connection(INVALID_FIELD, text));
         }
-        let (config, settings) = (self.client.configuration(), &self.client.protocols().amqp10);
+        let (config, settings) = (self.client.config(), &self.client.protocols().amqp10);
         let vhost = hostname.text().and_then(|it| it.strip_prefix("vhost:"));
         let vhost = Name::from(
             vhost
@@ -170,7 +164,7 @@ impl Connection {
             send_ms: idle_ms / 2,
             timeout_ms: u64::from(negotiated.heartbeat_s) * 2000,
         };
-        self.wire.has_sent_times = self.client.configuration().interceptors.stamps_deliveries;
+        self.wire.has_sent_times = self.client.config().interceptors.stamps_deliveries;
         self.send_open();
         self.phase = Phase::Running;
         // A new connection has never had credit, so none of its messages can be in flight.
@@ -200,7 +194,7 @@ impl Connection {
             Null,
             Uint(self.frame_max as u32),
             Ushort(self.client.protocols().amqp10.session_max.saturating_sub(1)),
-            Uint(u32::from(self.client.configuration().limits.heartbeat_s) * 500),
+            Uint(u32::from(self.client.config().limits.heartbeat_s) * 500),
             Null,
             Null,
             Encoded(&capabilities),

@@ -279,7 +279,7 @@ impl Connection {
             && let Some(name) = link.target.address().and_then(Address::queue)
             && self
                 .client
-                .configuration()
+                .config()
                 .compatibility()
                 .detaches_senders_of_deleted_queues
         {

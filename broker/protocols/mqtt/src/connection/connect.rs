@@ -275,12 +275,7 @@ impl Connection {
         let key = self.sender.mapping.key(will.topic);
         let mut properties =
             message::encode(will, key.as_bytes(), None, self.sender.mapping, || None)?;
-        if self
-            .client
-            .configuration()
-            .interceptors
-            .annotates_mqtt_client_ids
-        {
+        if self.client.config().interceptors.annotates_mqtt_client_ids {
             let client_id = &self.sender.subscriptions.client_id;
             properties = message::with_client_id(&properties, client_id)?.into();
         }

@@ -154,12 +154,7 @@ impl Connection {
             Some(self.client.queue_time_ms())
         });
         let mut properties = message::encode(publish, &key, publisher, mapping, now_ms)?;
-        if self
-            .client
-            .configuration()
-            .interceptors
-            .annotates_mqtt_client_ids
-        {
+        if self.client.config().interceptors.annotates_mqtt_client_ids {
             let client_id = &self.sender.subscriptions.client_id;
             properties = message::with_client_id(&properties, client_id)?.into();
         }

@@ -168,7 +168,7 @@ impl Connection {
         let inherited = if self.writer.mode.stomp_inherits_prefetch {
             self.prefetch
         } else {
-            self.client.configuration().queues.default_prefetch.count
+            self.client.config().queues.default_prefetch.count
         };
         let asked = frame.number::<i64>("prefetch-count")?;
         self.prefetch = asked.map_or(inherited, |count| {

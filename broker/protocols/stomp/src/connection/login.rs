@@ -162,7 +162,7 @@ impl Connection {
     pub(super) fn start(&mut self, is_answered: bool) -> Result {
         let mut channel = self.client.open_channel(CHANNEL)?;
         channel.select_confirms()?;
-        self.prefetch = self.client.configuration().queues.default_prefetch.count;
+        self.prefetch = self.client.config().queues.default_prefetch.count;
         self.channels = [None, Some(Box::new(channel))];
         self.lifecycle = Lifecycle::Open;
         if is_answered {

@@ -129,7 +129,7 @@ impl Connection {
     }
 
     fn mechanisms(&self) -> impl Iterator<Item = &'static str> {
-        let configured = &self.client.configuration().access.mechanisms;
+        let configured = &self.client.config().access.mechanisms;
         let offers_external = self.client.peer().is_some_and(|peer| peer.tls)
             && (self.settings().ssl_cert_login || configured.contains(&Mechanism::External));
         let with_secret = configured
@@ -152,7 +152,7 @@ impl Connection {
             .client
             .peer()
             .is_some_and(|peer| !peer.peer.ip().is_loopback());
-        let confined = &self.client.configuration().access.loopback_users;
+        let confined = &self.client.config().access.loopback_users;
         let code = match &credentials {
             Credentials::Malformed => Code::SASL_ERROR,
             Credentials::Secret(user, _) if is_remote && confined.contains(user) => {

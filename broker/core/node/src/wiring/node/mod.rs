@@ -83,7 +83,7 @@ impl Node {
 
     /// The node's configuration.
     #[inline]
-    pub fn configuration(&self) -> &Config {
+    pub fn config(&self) -> &Config {
         &self.base.config
     }
 
