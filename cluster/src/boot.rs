@@ -11,7 +11,7 @@ use std::path::Path;
 use leveret_storage::disk::{Disk, small};
 
 /// The largest boot number. It has 48 bits because it is part of a connection id.
-pub const BOOT_MAX: u64 = (1 << 48) - 1;
+pub(crate) const BOOT_MAX: u64 = (1 << 48) - 1;
 
 /// The largest step while the clock is behind. With a fixed step, an older copy of the directory
 /// would repeat a number, and leaders would skip its commands and publishes as resent. A larger

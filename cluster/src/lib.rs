@@ -59,10 +59,10 @@ pub const MIRRORED_TRANSIENT: GroupId = 512;
 /// The exclusive upper bound of group ids.
 pub const GROUPS_END: GroupId = 768;
 /// The default number of queue groups per durability class, applied at bootstrap.
-pub const QUEUE_GROUPS_DEFAULT: u8 = 8;
+pub(crate) const QUEUE_GROUPS_DEFAULT: u8 = 8;
 
 /// Whether a group uses Raft in a cluster, as the metadata and replicated queue groups do.
-pub const fn is_raft(group: GroupId) -> bool {
+pub(crate) const fn is_raft(group: GroupId) -> bool {
     group == METADATA_GROUP || (group >= MIRRORED_DURABLE && group < GROUPS_END)
 }
 

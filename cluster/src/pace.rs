@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A node whose worker threads make no progress for this long stops sending heartbeats.
-pub const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeouts follow the sync time up to this value.
 const SYNC_MAX: Duration = Duration::from_secs(5);
 /// Timeouts follow the round trip up to this value.
@@ -41,7 +41,7 @@ pub struct Timings {
 }
 
 /// Returns the current measurements. It must not block.
-pub type TimingSource = Arc<dyn Fn() -> Timings + Send + Sync>;
+pub(crate) type TimingSource = Arc<dyn Fn() -> Timings + Send + Sync>;
 
 impl Timings {
     /// The value that the fastest majority achieves; without a majority, the slowest one.
@@ -76,7 +76,7 @@ impl Timings {
     ///
     /// A write waits for the sync in progress and then for its own. The longest step of an election
     /// is two writes in a row, which makes four syncs; the fifth is the margin.
-    pub fn allowance(&self) -> Duration {
+    pub(crate) fn allowance(&self) -> Duration {
         let allowance = self.majority_sync().min(SYNC_MAX) * 5 + self.bounded_round_trip() * 4;
         match allowance < ALLOWANCE_MIN {
             true => Duration::ZERO,

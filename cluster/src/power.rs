@@ -26,7 +26,7 @@ const FILE: &str = "power";
 /// The file that `small::prepare` writes for `FILE`.
 const PREPARED_FILE: &str = "power-new";
 /// Maximum length of a boot id. The kernel's has 36 bytes.
-pub const BOOT_ID_MAX: usize = 64;
+pub(crate) const BOOT_ID_MAX: usize = 64;
 const HEAD: usize = 4;
 const CRC: usize = 4;
 

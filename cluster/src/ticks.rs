@@ -44,7 +44,7 @@ fn on_tick(at: Instant) -> Instant {
 }
 
 /// Rounds `at` up to an even tick, for costlier checks that run half as often.
-pub fn on_even_tick(at: Instant) -> Instant {
+pub(crate) fn on_even_tick(at: Instant) -> Instant {
     round_up(at, first_tick(), TICK * 2)
 }
 

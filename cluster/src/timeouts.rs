@@ -18,9 +18,9 @@ pub const METADATA_LEASE: Duration = Duration::from_millis(800);
 pub const CONNECTION_ENDS_AFTER: Duration = Duration::from_secs(1);
 
 /// The timeout of a heartbeat. The next one follows before the follower's lease of 800 ms expires.
-pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
 /// The timeout of a vote request. The voter may need four syncs, and a late vote does no harm.
-pub const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A follower's lease expires this long before its leader counts as unreachable, so that the first
 /// candidate finds it expired on every voter.
@@ -40,7 +40,7 @@ impl FailureTimeout {
     }
 
     /// The timeout as a duration.
-    pub const fn duration(self) -> Duration {
+    pub(crate) const fn duration(self) -> Duration {
         self.0
     }
 

@@ -30,7 +30,7 @@ const TEMPORARY_SUFFIX: &str = ".checkpoint-new";
 const NAME_BYTES_MAX: usize = 100;
 
 /// The maximum size of a checkpoint's data: 1 GiB.
-pub const DATA_BYTES_MAX: usize = 1 << 30;
+pub(crate) const DATA_BYTES_MAX: usize = 1 << 30;
 
 /// The part of a journal and of a group's log that a checkpoint covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -24,7 +24,7 @@ use crate::Location;
 pub const HEADER_BYTES: usize = 40;
 
 /// Records start at multiples of this.
-pub const ALIGN_BYTES: usize = 8;
+pub(crate) const ALIGN_BYTES: usize = 8;
 
 /// The largest payload: 256 MiB.
 pub const PAYLOAD_BYTES_MAX: usize = 256 << 20;
@@ -37,7 +37,7 @@ pub const FLAG_MORE: u8 = 1;
 /// Flag of a record: it belongs to the same unit as the record before it.
 pub const FLAG_CONTINUES: u8 = 2;
 /// The flags that only the journal sets; the others are the caller's.
-pub const FLAGS_RESERVED: u8 = FLAG_MORE | FLAG_CONTINUES;
+pub(crate) const FLAGS_RESERVED: u8 = FLAG_MORE | FLAG_CONTINUES;
 
 /// The type of a record. An unknown kind in a file of a supported version is an error.
 #[repr(u8)]
@@ -156,7 +156,7 @@ pub const fn stored_bytes(payload_len: usize) -> usize {
 }
 
 /// The checksum seed of a segment.
-pub fn segment_seed(journal: &[u8; 16], segment: u32) -> u32 {
+pub(crate) fn segment_seed(journal: &[u8; 16], segment: u32) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(journal), &segment.to_le_bytes())
 }
 
@@ -232,7 +232,12 @@ macro_rules! field {
 /// # Errors
 /// [`Fault`] says why no record starts there.
 #[inline]
-pub fn parse_header(bytes: &[u8], segment: u32, offset: usize, seed: u32) -> Result<Parsed, Fault> {
+pub(crate) fn parse_header(
+    bytes: &[u8],
+    segment: u32,
+    offset: usize,
+    seed: u32,
+) -> Result<Parsed, Fault> {
     let header: &[u8; HEADER_BYTES] = bytes
         .get(offset..)
         .and_then(|rest| rest.first_chunk())
@@ -320,7 +325,7 @@ pub(crate) fn check_payload(
 
 /// Finds the intact headers that start in `range`, by trying every aligned offset. Recovery uses
 /// this to search past an invalid record. Payloads are not verified.
-pub fn scan_headers(
+pub(crate) fn scan_headers(
     bytes: &[u8],
     segment: u32,
     range: Range<usize>,

@@ -14,19 +14,19 @@ use super::long_lists::{LongReply, PART_BYTES};
 use super::{audit, dispatch};
 
 /// Whether a user with read-only access (the `monitoring` tag) may run this command.
-pub fn only_shows(verb: &str) -> bool {
+pub(crate) fn only_shows(verb: &str) -> bool {
     describe(verb).is(Property::Monitoring)
 }
 
 /// Whether the command's output is limited to the virtual host given by `--vhost`.
-pub fn is_of_vhost(verb: &str) -> bool {
+pub(crate) fn is_of_vhost(verb: &str) -> bool {
     describe(verb).is(Property::OfVhost)
 }
 
 /// Runs a command that did not arrive on the control socket, and replies once the change is
 /// durable. `transport` says how it arrived, for the log. The caller must have authorized the
 /// sender.
-pub fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
+pub(crate) fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
     dispatch::reply(node, run(node, request, transport))
 }
 

@@ -86,7 +86,7 @@ impl CtlServer {
 
     /// Waits until a client asks the node to stop. That client's connection stays open until the
     /// process exits.
-    pub async fn stop_requested(&self) {
+    pub(crate) async fn stop_requested(&self) {
         self.stop.notified().await;
     }
 }

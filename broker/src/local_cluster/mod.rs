@@ -100,7 +100,7 @@ fn say(text: &str) {
 
 /// The options of `leveret local-cluster`.
 #[derive(Debug)]
-pub struct LocalCluster {
+pub(crate) struct LocalCluster {
     /// The number of nodes, 1 to 9.
     pub nodes: u16,
     /// The directory that holds the nodes' data directories.

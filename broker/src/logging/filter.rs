@@ -129,7 +129,7 @@ impl Selection {
 }
 
 /// Sets the level of all outputs until the node restarts.
-pub fn set_level(level: LogLevel) {
+pub(crate) fn set_level(level: LogLevel) {
     for (selection, handle) in FILTERS.lock().iter() {
         // A reload fails only while the process exits.
         let _ = handle.reload(selection.targets(Some(level)));

@@ -32,7 +32,7 @@ use tracing_subscriber::{Layer, Registry, fmt, reload};
 use self::escape::{EscapedFields, EscapedJson};
 use self::exchange::ExchangeWriter;
 use self::file::LogFile;
-pub use self::filter::set_level;
+pub(crate) use self::filter::set_level;
 use self::filter::{DEFAULT, Selection};
 use self::line::{Json, Template};
 use self::recent::RecentWriter;

@@ -16,7 +16,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use crate::listeners::http::{self, Endpoint, HttpListeners};
 
 /// Name of the threads that handle HTTP requests.
-pub const THREADS: &str = "management";
+pub(crate) const THREADS: &str = "management";
 /// Maximum concurrent requests; more wait. `leveret_management::server` reserves some of these
 /// threads for read-only requests.
 const THREADS_MAX: usize = 8;

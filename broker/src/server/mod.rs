@@ -20,8 +20,9 @@ pub(crate) use ephemeral::Ephemeral;
 pub use leveret_node::STOPPED;
 pub use leveret_transport::{dial, serve_stream};
 pub use lifecycle::{Exit, Frontend, run_node};
+pub(crate) use signal::ENDS_WITH_VARIABLE;
 pub(crate) use signal::end_first_process_on_signals;
-pub use signal::{ENDS_WITH_VARIABLE, Signals, signals};
+pub use signal::{Signals, signals};
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The environment variable with the parent's pid, if this process is to stop when that parent
 /// exits.
-pub const ENDS_WITH_VARIABLE: &str = "LEVERET_ENDS_WITH";
+pub(crate) const ENDS_WITH_VARIABLE: &str = "LEVERET_ENDS_WITH";
 
 /// A future that resolves to the name of a termination signal. No signal is missed after its first
 /// poll.

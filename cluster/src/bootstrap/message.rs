@@ -136,7 +136,7 @@ fn take_members(reader: &mut Reader<'_>) -> Result<Vec<Member>, Malformed> {
 }
 
 /// Encodes a node's bootstrap state.
-pub fn encode_answer(answer: &Answer) -> Vec<u8> {
+pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     match answer {
         Answer::Candidate { disk_id, list } => {
@@ -184,7 +184,7 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Answer, Malformed> {
 }
 
 /// Encodes a bootstrap plan.
-pub fn encode_plan(plan: &Plan) -> Vec<u8> {
+pub(crate) fn encode_plan(plan: &Plan) -> Vec<u8> {
     let mut out = plan.cluster.to_vec();
     out.push(plan.queue_groups);
     out.extend_from_slice(&plan.list);
@@ -196,7 +196,7 @@ pub fn encode_plan(plan: &Plan) -> Vec<u8> {
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_plan(bytes: &[u8]) -> Result<Plan, Malformed> {
+pub(crate) fn decode_plan(bytes: &[u8]) -> Result<Plan, Malformed> {
     let mut reader = Reader::new(bytes);
     let plan = Plan {
         cluster: reader.take("plan")?,
@@ -209,7 +209,7 @@ pub fn decode_plan(bytes: &[u8]) -> Result<Plan, Malformed> {
 }
 
 /// Encodes a join request.
-pub fn encode_join(joiner: &Joiner) -> Vec<u8> {
+pub(crate) fn encode_join(joiner: &Joiner) -> Vec<u8> {
     let mut out = joiner.disk_id.to_le_bytes().to_vec();
     out.extend_from_slice(&joiner.address.port.to_le_bytes());
     put_text(&mut out, joiner.address.name.as_str());
@@ -221,7 +221,7 @@ pub fn encode_join(joiner: &Joiner) -> Vec<u8> {
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_join(bytes: &[u8]) -> Result<Joiner, Malformed> {
+pub(crate) fn decode_join(bytes: &[u8]) -> Result<Joiner, Malformed> {
     let mut reader = Reader::new(bytes);
     let disk_id = reader.u64("join")?;
     let port = reader.u16("join")?;
@@ -251,7 +251,7 @@ pub fn encode_joined(joined: &Joined) -> Vec<u8> {
 }
 
 /// Encodes a member's query whether it was removed.
-pub fn encode_standing(node: NodeId, disk_id: u64) -> Vec<u8> {
+pub(crate) fn encode_standing(node: NodeId, disk_id: u64) -> Vec<u8> {
     let mut out = node.to_le_bytes().to_vec();
     out.extend_from_slice(&disk_id.to_le_bytes());
     out
@@ -261,7 +261,7 @@ pub fn encode_standing(node: NodeId, disk_id: u64) -> Vec<u8> {
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_standing(bytes: &[u8]) -> Result<(NodeId, u64), Malformed> {
+pub(crate) fn decode_standing(bytes: &[u8]) -> Result<(NodeId, u64), Malformed> {
     let mut reader = Reader::new(bytes);
     let who = (reader.u64("standing")?, reader.u64("standing")?);
     reader.end("standing")?;
@@ -269,7 +269,7 @@ pub fn decode_standing(bytes: &[u8]) -> Result<(NodeId, u64), Malformed> {
 }
 
 /// Encodes a replacement notice.
-pub fn encode_replaced(notice: &Replaced) -> Vec<u8> {
+pub(crate) fn encode_replaced(notice: &Replaced) -> Vec<u8> {
     let members = &notice.members[..notice.members.len().min(MEMBERS_MAX)];
     let mut out = notice.disk_id.to_le_bytes().to_vec();
     out.extend_from_slice(&[u8::from(notice.sure), members.len() as u8]);
@@ -284,7 +284,7 @@ pub fn encode_replaced(notice: &Replaced) -> Vec<u8> {
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_replaced(bytes: &[u8]) -> Result<Replaced, Malformed> {
+pub(crate) fn decode_replaced(bytes: &[u8]) -> Result<Replaced, Malformed> {
     let mut reader = Reader::new(bytes);
     let disk_id = reader.u64("replaced")?;
     let sure = reader.u8("replaced")? != 0;

@@ -120,7 +120,7 @@ pub const RELOCATE_BYTES_MAX: u64 = 64 << 20;
 ///
 /// Normally that is all of them. When the disk is nearly full it is only the segment with the
 /// fewest live bytes, and only if they fit; the next round can then reuse its file.
-pub fn to_empty(journal: &Journal, sparse: &[(u32, u64)]) -> Vec<u32> {
+pub(crate) fn to_empty(journal: &Journal, sparse: &[(u32, u64)]) -> Vec<u32> {
     if sparse.is_empty() {
         return Vec::new();
     }

@@ -400,7 +400,7 @@ impl LogStore {
     }
 
     /// Like [`LogStore::step`], but stops before the sync.
-    pub fn write_step(&self, force: bool) -> bool {
+    pub(crate) fn write_step(&self, force: bool) -> bool {
         self.journal.write_step(force) | self.pager.write_step(force)
     }
 

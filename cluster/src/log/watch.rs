@@ -72,7 +72,7 @@ impl DurableWatch {
     }
 
     /// Notifies every waiter, because the journal has failed and nothing more will become durable.
-    pub fn abandon(&self) {
+    pub(crate) fn abandon(&self) {
         for waiting in std::mem::take(&mut *self.waiting.lock()) {
             waiting.waiter.notify();
         }

@@ -61,7 +61,8 @@ pub use dial::DialError;
 pub use events::{PeerEvent, PeerEvents, PeerState, Status};
 pub use handlers::{Handler, Handlers, Nobody, OnStatus};
 pub use inbound::{Answers, Inbound};
-pub use link::{Answer, Link, PeerId, REQUESTS_MAX, RequestError};
+pub(crate) use link::REQUESTS_MAX;
+pub use link::{Answer, Link, PeerId, RequestError};
 pub use versions::Release;
 
 use entry::{Entry, slot};
@@ -72,7 +73,7 @@ use rejection::{NotReady, Rejection};
 use versions::Versions;
 
 /// The maximum size of a status.
-pub const STATUS_BYTES_MAX: usize = 4096;
+pub(crate) const STATUS_BYTES_MAX: usize = 4096;
 
 /// Kinds of control frames.
 pub(crate) mod kind {

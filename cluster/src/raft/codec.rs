@@ -35,9 +35,9 @@ use super::types::{
 };
 
 /// The encoded size of a vote.
-pub const VOTE_BYTES: usize = 24;
+pub(crate) const VOTE_BYTES: usize = 24;
 /// Maximum configurations in a membership. Joint consensus uses two.
-pub const CONFIGS_MAX: usize = 8;
+pub(crate) const CONFIGS_MAX: usize = 8;
 /// Maximum members of a group.
 pub const MEMBERS_MAX: usize = 256;
 
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Appends a vote to `out`.
-pub fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
+pub(crate) fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
     out.extend_from_slice(&[u8::from(vote.committed), 0, 0, 0, 0, 0, 0, 0]);
     out.extend_from_slice(&vote.leader_id.term.to_le_bytes());
     out.extend_from_slice(&vote.leader_id.voted_for.to_le_bytes());
@@ -125,7 +125,7 @@ pub fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
 ///
 /// # Errors
 /// The input is malformed.
-pub fn take_vote(reader: &mut Reader<'_>) -> Result<Vote, Malformed> {
+pub(crate) fn take_vote(reader: &mut Reader<'_>) -> Result<Vote, Malformed> {
     let committed = match reader.u64("vote")? {
         0 => false,
         1 => true,
@@ -140,7 +140,7 @@ pub fn take_vote(reader: &mut Reader<'_>) -> Result<Vote, Malformed> {
 }
 
 /// Appends a log id to `out`.
-pub fn put_log_id(out: &mut Vec<u8>, id: &LogId) {
+pub(crate) fn put_log_id(out: &mut Vec<u8>, id: &LogId) {
     out.extend_from_slice(&id.leader_id.term.to_le_bytes());
     out.extend_from_slice(&id.index.to_le_bytes());
 }
@@ -149,12 +149,12 @@ pub fn put_log_id(out: &mut Vec<u8>, id: &LogId) {
 ///
 /// # Errors
 /// The input is too short.
-pub fn take_log_id(reader: &mut Reader<'_>) -> Result<LogId, Malformed> {
+pub(crate) fn take_log_id(reader: &mut Reader<'_>) -> Result<LogId, Malformed> {
     Ok(log_id(reader.u64("log id")?, reader.u64("log id")?))
 }
 
 /// Appends an optional log id to `out`.
-pub fn put_optional_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
+pub(crate) fn put_optional_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
     out.push(u8::from(id.is_some()));
     if let Some(id) = id {
         put_log_id(out, id);
@@ -165,7 +165,7 @@ pub fn put_optional_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
 ///
 /// # Errors
 /// The input is malformed.
-pub fn take_optional_log_id(reader: &mut Reader<'_>) -> Result<Option<LogId>, Malformed> {
+pub(crate) fn take_optional_log_id(reader: &mut Reader<'_>) -> Result<Option<LogId>, Malformed> {
     match reader.u8("log id")? {
         0 => Ok(None),
         1 => take_log_id(reader).map(Some),
@@ -175,7 +175,7 @@ pub fn take_optional_log_id(reader: &mut Reader<'_>) -> Result<Option<LogId>, Ma
 
 /// Appends a membership to `out`. The caller must keep it within [`CONFIGS_MAX`] and
 /// [`MEMBERS_MAX`], or it cannot be decoded.
-pub fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
+pub(crate) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
     let configs = membership.get_joint_config();
     out.push(configs.len() as u8);
     for config in configs {
@@ -196,7 +196,7 @@ fn put_members<'a>(out: &mut Vec<u8>, members: impl ExactSizeIterator<Item = &'a
 ///
 /// # Errors
 /// The membership is malformed or exceeds a limit.
-pub fn take_membership(reader: &mut Reader<'_>) -> Result<Membership, Malformed> {
+pub(crate) fn take_membership(reader: &mut Reader<'_>) -> Result<Membership, Malformed> {
     let what = "membership";
     let count = usize::from(reader.u8(what)?);
     if count > CONFIGS_MAX {
@@ -234,7 +234,7 @@ fn take_members(reader: &mut Reader<'_>) -> Result<BTreeSet<MemberId>, Malformed
 }
 
 /// Appends a membership and its log id to `out`.
-pub fn put_stored_membership(out: &mut Vec<u8>, stored: &StoredMembership) {
+pub(crate) fn put_stored_membership(out: &mut Vec<u8>, stored: &StoredMembership) {
     put_optional_log_id(out, stored.log_id().as_ref());
     put_membership(out, stored.membership());
 }
@@ -243,13 +243,15 @@ pub fn put_stored_membership(out: &mut Vec<u8>, stored: &StoredMembership) {
 ///
 /// # Errors
 /// The input is malformed.
-pub fn take_stored_membership(reader: &mut Reader<'_>) -> Result<StoredMembership, Malformed> {
+pub(crate) fn take_stored_membership(
+    reader: &mut Reader<'_>,
+) -> Result<StoredMembership, Malformed> {
     let id = take_optional_log_id(reader)?;
     Ok(StoredMembership::new(id, take_membership(reader)?))
 }
 
 /// Encodes an entry's body. A data payload is shared by reference count, not copied.
-pub fn encode_body(body: &Body) -> Bytes {
+pub(crate) fn encode_body(body: &Body) -> Bytes {
     match body {
         Body::Normal(payload) => payload.encoded().clone(),
         Body::Blank => Bytes::from_static(&[body_kind::BLANK]),
@@ -265,7 +267,7 @@ pub fn encode_body(body: &Body) -> Bytes {
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_body(bytes: Bytes) -> Result<Body, Malformed> {
+pub(crate) fn decode_body(bytes: Bytes) -> Result<Body, Malformed> {
     let mut reader = Reader::new(&bytes);
     match reader.u8("entry")? {
         body_kind::NORMAL => Payload::new(bytes)

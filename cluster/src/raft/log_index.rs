@@ -128,7 +128,7 @@ impl LogIndex {
     }
 
     /// The id of an entry, or of the last purged one.
-    pub fn id_of(&self, index: u64) -> Option<LogId> {
+    pub(crate) fn id_of(&self, index: u64) -> Option<LogId> {
         if let Some(purged) = self.purged
             && purged.index == index
         {
@@ -142,7 +142,7 @@ impl LogIndex {
 
     /// The last id of each term in a range. (openraft's description of the method speaks of the
     /// first; what it reads is the last, as its own tests say.)
-    pub fn key_log_ids(&self, range: RangeInclusive<LogId>) -> Vec<LogId> {
+    pub(crate) fn key_log_ids(&self, range: RangeInclusive<LogId>) -> Vec<LogId> {
         let (first, last) = range.into_inner();
         let ends = self.terms.iter().skip(1).map(|(next, _)| next - 1);
         let mut ids: Vec<LogId> = ends
@@ -175,12 +175,12 @@ impl LogIndex {
 
     /// Where replay must begin to recover all current entries, given a checkpoint with the vote and
     /// the purged id. `end` is the journal's end.
-    pub fn replay_from(&self, end: Location) -> Location {
+    pub(crate) fn replay_from(&self, end: Location) -> Location {
         self.slots.front().map_or(end, |slot| slot.location)
     }
 
     /// The last id, up to `limit`, that can be purged while keeping entries from `keep_from` on.
-    pub fn purge_point(&self, keep_from: Location, limit: LogId) -> Option<LogId> {
+    pub(crate) fn purge_point(&self, keep_from: Location, limit: LogId) -> Option<LogId> {
         let count = self.slots.partition_point(|slot| slot.location < keep_from);
         let index = (self.first_index() + count as u64).checked_sub(1)?;
         self.id_of(index.min(limit.index))

@@ -64,7 +64,7 @@ const ENTRIES_MAX: usize = 1 << 16;
 /// Encodes an append request as a header followed by the entries' payloads.
 ///
 /// `stream` is the sender's increasing stream id, or zero for a single request.
-pub fn encode_append<R: AsyncRuntime>(
+pub(crate) fn encode_append<R: AsyncRuntime>(
     target: MemberId,
     stream: u64,
     request: &AppendEntriesRequest<Types<R>>,
@@ -93,7 +93,7 @@ pub fn encode_append<R: AsyncRuntime>(
 /// # Errors
 /// The input is malformed.
 #[allow(clippy::type_complexity, reason = "a triple")]
-pub fn decode_append<R: AsyncRuntime>(
+pub(crate) fn decode_append<R: AsyncRuntime>(
     body: &Bytes,
 ) -> Result<(MemberId, u64, AppendEntriesRequest<Types<R>>), Malformed> {
     let what = "append";
@@ -136,7 +136,7 @@ pub fn decode_append<R: AsyncRuntime>(
 }
 
 /// Encodes the result of an append.
-pub fn encode_appended<R: AsyncRuntime>(result: &StreamAppendResult<Types<R>>) -> Vec<u8> {
+pub(crate) fn encode_appended<R: AsyncRuntime>(result: &StreamAppendResult<Types<R>>) -> Vec<u8> {
     let mut out = Vec::with_capacity(25);
     match result {
         Ok(last) => {
@@ -159,7 +159,7 @@ pub fn encode_appended<R: AsyncRuntime>(result: &StreamAppendResult<Types<R>>) -
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_appended<R: AsyncRuntime>(
+pub(crate) fn decode_appended<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<StreamAppendResult<Types<R>>, Malformed> {
     let mut reader = Reader::new(body);
@@ -206,7 +206,7 @@ pub fn decode_vote<R: AsyncRuntime>(
 }
 
 /// Encodes a vote response.
-pub fn encode_voted<R: AsyncRuntime>(response: &VoteResponse<Types<R>>) -> Vec<u8> {
+pub(crate) fn encode_voted<R: AsyncRuntime>(response: &VoteResponse<Types<R>>) -> Vec<u8> {
     let mut out = Vec::with_capacity(48);
     put_vote(&mut out, &response.vote);
     out.push(u8::from(response.vote_granted));
@@ -218,7 +218,9 @@ pub fn encode_voted<R: AsyncRuntime>(response: &VoteResponse<Types<R>>) -> Vec<u
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_voted<R: AsyncRuntime>(body: &[u8]) -> Result<VoteResponse<Types<R>>, Malformed> {
+pub(crate) fn decode_voted<R: AsyncRuntime>(
+    body: &[u8],
+) -> Result<VoteResponse<Types<R>>, Malformed> {
     let mut reader = Reader::new(body);
     let vote = take_vote(&mut reader)?;
     let vote_granted = take_bool(&mut reader)?;
@@ -232,7 +234,7 @@ pub fn decode_voted<R: AsyncRuntime>(body: &[u8]) -> Result<VoteResponse<Types<R
 }
 
 /// Encodes a leadership transfer request.
-pub fn encode_transfer<R: AsyncRuntime>(
+pub(crate) fn encode_transfer<R: AsyncRuntime>(
     target: MemberId,
     request: &TransferLeaderRequest<Types<R>>,
 ) -> Vec<u8> {
@@ -248,7 +250,7 @@ pub fn encode_transfer<R: AsyncRuntime>(
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_transfer<R: AsyncRuntime>(
+pub(crate) fn decode_transfer<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<(MemberId, TransferLeaderRequest<Types<R>>), Malformed> {
     let mut reader = Reader::new(body);
@@ -261,7 +263,9 @@ pub fn decode_transfer<R: AsyncRuntime>(
 }
 
 /// Encodes a leadership transfer response.
-pub fn encode_transferred<R: AsyncRuntime>(response: &TransferLeaderResponse<Types<R>>) -> Vec<u8> {
+pub(crate) fn encode_transferred<R: AsyncRuntime>(
+    response: &TransferLeaderResponse<Types<R>>,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     match response {
         Ok(()) => out.push(0),
@@ -283,7 +287,7 @@ pub fn encode_transferred<R: AsyncRuntime>(response: &TransferLeaderResponse<Typ
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_transferred<R: AsyncRuntime>(
+pub(crate) fn decode_transferred<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<TransferLeaderResponse<Types<R>>, Malformed> {
     let mut reader = Reader::new(body);
@@ -304,7 +308,7 @@ pub fn decode_transferred<R: AsyncRuntime>(
 }
 
 /// Encodes a snapshot offer.
-pub fn encode_snapshot(target: MemberId, vote: &Vote, meta: &SnapshotMeta) -> Vec<u8> {
+pub(crate) fn encode_snapshot(target: MemberId, vote: &Vote, meta: &SnapshotMeta) -> Vec<u8> {
     let mut out = target.to_le_bytes().to_vec();
     put_vote(&mut out, vote);
     put_optional_log_id(&mut out, meta.last_log_id.as_ref());
@@ -316,7 +320,7 @@ pub fn encode_snapshot(target: MemberId, vote: &Vote, meta: &SnapshotMeta) -> Ve
 ///
 /// # Errors
 /// The input is malformed.
-pub fn decode_snapshot(body: &[u8]) -> Result<(MemberId, Vote, SnapshotMeta), Malformed> {
+pub(crate) fn decode_snapshot(body: &[u8]) -> Result<(MemberId, Vote, SnapshotMeta), Malformed> {
     let mut reader = Reader::new(body);
     let target = reader.u64("snapshot")?;
     let vote = take_vote(&mut reader)?;
@@ -331,7 +335,7 @@ pub fn decode_snapshot(body: &[u8]) -> Result<(MemberId, Vote, SnapshotMeta), Ma
 }
 
 /// Prefixes a chunk, or the receiver's inventory, with its transfer id, without copying it.
-pub fn encode_part(transfer: u64, bytes: Bytes) -> Vec<Bytes> {
+pub(crate) fn encode_part(transfer: u64, bytes: Bytes) -> Vec<Bytes> {
     vec![Bytes::copy_from_slice(&transfer.to_le_bytes()), bytes]
 }
 
@@ -339,7 +343,7 @@ pub fn encode_part(transfer: u64, bytes: Bytes) -> Vec<Bytes> {
 ///
 /// # Errors
 /// The input is too short.
-pub fn decode_part(body: &Bytes) -> Result<(u64, Bytes), Malformed> {
+pub(crate) fn decode_part(body: &Bytes) -> Result<(u64, Bytes), Malformed> {
     let transfer = Reader::new(body).u64("chunk")?;
     Ok((transfer, body.slice(8..)))
 }

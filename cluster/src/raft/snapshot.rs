@@ -117,7 +117,7 @@ pub struct Outgoing {
 
 /// The indexes of outgoing snapshots. The log is not purged past the lowest.
 #[derive(Debug, Default)]
-pub struct Sending(Mutex<LiteMap<u64, usize>>);
+pub(crate) struct Sending(Mutex<LiteMap<u64, usize>>);
 
 impl Sending {
     /// Retains the log after `index` until the guard is dropped.
@@ -137,7 +137,7 @@ impl Sending {
 
 /// Holds the log; see [`Sending`].
 #[derive(Debug)]
-pub struct SendingGuard {
+pub(crate) struct SendingGuard {
     sending: Arc<Sending>,
     index: u64,
 }

@@ -34,7 +34,7 @@ use super::types::{Body, LogId, MemberId, Snapshot, SnapshotMeta, StoredMembersh
 use crate::LogStore;
 
 /// Maximum entries applied in one call.
-pub const BATCH_ENTRIES_MAX: usize = 256;
+pub(crate) const BATCH_ENTRIES_MAX: usize = 256;
 /// The applied bytes after which a group lets the other tasks of its worker run.
 const SLICE_BYTES: usize = 128 << 10;
 

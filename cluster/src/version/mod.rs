@@ -31,7 +31,7 @@ pub type Version = u16;
 /// The version of release 0.1.0.
 pub const V1: Version = 1;
 /// Adds the data version, the restore of backups and PCRE patterns.
-pub const V2: Version = 2;
+pub(crate) const V2: Version = 2;
 /// Adds pulses between nodes and paused replicas.
 pub const V3: Version = 3;
 /// The oldest version at which a node serves: that of release 0.6.0.
@@ -62,7 +62,7 @@ pub struct VersionRange {
 
 impl VersionRange {
     /// The range of release 0.1.0, which announces none.
-    pub const FIRST_RELEASE: VersionRange = VersionRange { min: V1, max: V1 };
+    pub(crate) const FIRST_RELEASE: VersionRange = VersionRange { min: V1, max: V1 };
     /// The range of this build until a finalize.
     pub const SUPPORTED: VersionRange = VersionRange {
         min: OLDEST_SERVED,

@@ -22,7 +22,7 @@ use super::yielding::ByteSlice;
 /// Bytes before a frame's body.
 pub const HEADER_BYTES: usize = 20;
 /// The largest body: a journal record's maximum payload plus 2 MiB of overhead.
-pub const BODY_BYTES_MAX: usize = leveret_storage::record::PAYLOAD_BYTES_MAX + (2 << 20);
+pub(crate) const BODY_BYTES_MAX: usize = leveret_storage::record::PAYLOAD_BYTES_MAX + (2 << 20);
 /// The size of the read buffer for small frames.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Limit on one read of a large body, so that its checksum finds the bytes in the processor's cache.
@@ -238,7 +238,7 @@ impl OutFrame {
     }
 
     /// Whether the frame is fragmented.
-    pub fn is_cut(&self) -> bool {
+    pub(crate) fn is_cut(&self) -> bool {
         !self.more.is_empty()
     }
 
@@ -338,7 +338,7 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Frame, usize)>, FrameError> {
 ///
 /// Small frames are read in batches, and each body is copied to an exactly sized buffer. The rest
 /// of a large body is read directly into its own buffer.
-pub struct FrameReader<R> {
+pub(crate) struct FrameReader<R> {
     stream: R,
     chunk: BytesMut,
     /// A large body that is being read.

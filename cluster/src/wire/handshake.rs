@@ -19,9 +19,9 @@ use super::hello::{Cookie, HELLO_BYTES_MAX, Hello, PROOF_BYTES, Role};
 use crate::raft::codec::Malformed;
 
 /// The handshake timeout, including TLS.
-pub const TIME_MAX: Duration = Duration::from_secs(5);
+pub(crate) const TIME_MAX: Duration = Duration::from_secs(5);
 /// The most bytes that one side reads in a handshake.
-pub const BYTES_MAX: usize = 2 + HELLO_BYTES_MAX + PROOF_BYTES + 1 + REASON_BYTES_MAX;
+pub(crate) const BYTES_MAX: usize = 2 + HELLO_BYTES_MAX + PROOF_BYTES + 1 + REASON_BYTES_MAX;
 const REASON_BYTES_MAX: usize = 255;
 
 const _: () = assert!(BYTES_MAX <= 4096);

@@ -34,16 +34,16 @@ use crate::version::VersionRange;
 /// ([`Hello::versions`]).
 pub const VERSION: u16 = 1;
 /// Bytes of a proof.
-pub const PROOF_BYTES: usize = 32;
+pub(crate) const PROOF_BYTES: usize = 32;
 /// Bytes of a nonce.
-pub const NONCE_BYTES: usize = 32;
+pub(crate) const NONCE_BYTES: usize = 32;
 
 const MAGIC: [u8; 4] = *b"LEVN";
 /// The start of a nonce that carries a version range.
 const VERSIONS_TAG: [u8; 8] = *b"VERSIONS";
 const FIXED_BYTES: usize = 4 + 2 + 1 + 1 + 16 + 8 + 8 + 8 + NONCE_BYTES;
 /// The maximum value of a hello's length prefix.
-pub const HELLO_BYTES_MAX: usize = FIXED_BYTES + NAME_BYTES_MAX;
+pub(crate) const HELLO_BYTES_MAX: usize = FIXED_BYTES + NAME_BYTES_MAX;
 
 /// The maximum size of a cookie file, which holds one line.
 const COOKIE_BYTES_MAX: usize = 4096;
@@ -317,7 +317,7 @@ pub fn random<const N: usize>() -> std::io::Result<[u8; N]> {
 ///
 /// # Errors
 /// The random source failed.
-pub fn random_u64() -> std::io::Result<u64> {
+pub(crate) fn random_u64() -> std::io::Result<u64> {
     random().map(|bytes| u64::from_le_bytes(bytes).max(1))
 }
 

@@ -11,7 +11,7 @@ use super::frame::{BODY_BYTES_MAX, Frame, FrameError, Header, flags};
 use super::repeats::Decoder;
 
 /// The largest unfragmented body. It takes a sixtieth of a second at 1 Gbit/s.
-pub const PIECE_BYTES: usize = 2 << 20;
+pub(crate) const PIECE_BYTES: usize = 2 << 20;
 /// The size of the fragments that this node sends. A small frame waits for one of them.
 const FRAGMENT_BYTES: usize = 256 << 10;
 

@@ -21,7 +21,7 @@ use super::lane::Queue;
 use super::yielding::ByteSlice;
 
 /// The size limit of one write batch.
-pub const BATCH_BYTES: usize = 128 << 10;
+pub(crate) const BATCH_BYTES: usize = 128 << 10;
 /// A frame with this group follows all earlier frames of its lane. No Raft group has this id.
 pub const BARRIER_GROUP: u16 = crate::GROUPS_END as u16;
 /// Slices of one vectored write (Linux takes 1024).
@@ -210,7 +210,7 @@ impl FrameSender {
     ///
     /// # Errors
     /// As [`FrameSender::try_send`].
-    pub fn try_send_later(&self, lane: Lane, frame: OutFrame) -> Result<(), SendError> {
+    pub(crate) fn try_send_later(&self, lane: Lane, frame: OutFrame) -> Result<(), SendError> {
         self.put(lane, frame, Some(time::Instant::now() + LATER))
     }
 
@@ -284,7 +284,7 @@ impl FrameSender {
     }
 
     /// The bytes queued in a lane, including those being written.
-    pub fn waiting_bytes(&self, lane: Lane) -> usize {
+    pub(crate) fn waiting_bytes(&self, lane: Lane) -> usize {
         self.0.state.lock().queue(lane).bytes
     }
 

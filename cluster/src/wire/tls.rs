@@ -157,7 +157,7 @@ pub(crate) async fn accepted_over(
 ///
 /// # Errors
 /// The TLS handshake failed, for example because the peer's certificate is not valid for `host`.
-pub async fn connected(
+pub(crate) async fn connected(
     socket: impl Into<TcpStream>,
     host: &str,
     tls: Option<&Tls>,
@@ -172,7 +172,7 @@ pub async fn connected(
 ///
 /// # Errors
 /// TLS failed.
-pub async fn connected_over(
+pub(crate) async fn connected_over(
     (read, write): (ReadHalf, WriteHalf),
     host: &str,
     tls: Option<&Tls>,

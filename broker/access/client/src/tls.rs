@@ -90,7 +90,7 @@ pub fn system_ca_file() -> Option<&'static Path> {
 }
 
 /// Whether the server's certificate is verified.
-pub fn verifies(options: &TlsOptions) -> bool {
+pub(crate) fn verifies(options: &TlsOptions) -> bool {
     options.verify.unwrap_or(true)
 }
 

@@ -177,7 +177,7 @@ impl BodyStore {
     }
 
     /// Whether new messages count with their overhead.
-    pub fn counts_overhead(&self) -> bool {
+    pub(crate) fn counts_overhead(&self) -> bool {
         let store = self.index.store();
         store.is_some_and(|store| DataFeature::StoredSizes.is_on(&store))
     }

@@ -166,7 +166,7 @@ impl ReadFailures {
 
     /// When to retry a `basic.get` that has met an unreadable message. Returns `None` if no repair
     /// has come in time; the client is then told that the queue is empty.
-    pub fn retry_get(&self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn retry_get(&self, now_ms: u64) -> Option<u64> {
         const RETRY_MS: u64 = 50;
         const TIMEOUT_MS: u64 = 10_000;
         let (since, order) = (&self.waiting_since_ms, Ordering::Relaxed);

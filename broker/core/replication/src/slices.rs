@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::tenants::Tenants;
 
 /// The duration from which a slice is reported.
-pub const LONG_SLICE: Duration = Duration::from_millis(100);
+pub(crate) const LONG_SLICE: Duration = Duration::from_millis(100);
 /// The shortest interval between log lines about one operation.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The operation of slices that do not name one.

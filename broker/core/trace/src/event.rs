@@ -180,7 +180,7 @@ impl EventKind {
     }
 
     /// The range of (queue, sequence number) pairs that the event covers.
-    pub fn places(&self) -> Option<Range<(QueueId, Seq)>> {
+    pub(crate) fn places(&self) -> Option<Range<(QueueId, Seq)>> {
         let (queue, first, count) = match self {
             EventKind::Gone {
                 queue,
@@ -214,7 +214,7 @@ pub struct Event {
 }
 
 /// Names the reason byte of a settle op.
-pub fn reason(byte: u8) -> &'static str {
+pub(crate) fn reason(byte: u8) -> &'static str {
     const REASONS: [DeadReason; 4] = [
         DeadReason::Rejected,
         DeadReason::Expired,

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::event::{Event, EventKind, Ids};
 
 /// The number of events kept. They take about 10 MB if their names are long.
-pub const EVENTS_MAX: usize = 16 * 1024;
+pub(crate) const EVENTS_MAX: usize = 16 * 1024;
 /// Limit on events per second. Further ones are counted and dropped, which bounds the CPU cost of
 /// watching everything.
-pub const RATE_MAX: u32 = 4000;
+pub(crate) const RATE_MAX: u32 = 4000;
 /// Limit on events per page.
 pub const PAGE_MAX: usize = 4096;
 
@@ -40,7 +40,7 @@ struct Inner {
 
 /// The last [`EVENTS_MAX`] events of a node.
 #[derive(Debug, Default)]
-pub struct Ring(Mutex<Inner>);
+pub(crate) struct Ring(Mutex<Inner>);
 
 impl Ring {
     /// Adds an event. If `at_ms` is 0, it gets the time of the previous event.

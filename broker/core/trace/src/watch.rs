@@ -67,7 +67,7 @@ impl Watch {
     }
 
     /// When the watch expires, in milliseconds since the Unix epoch.
-    pub fn until_ms(&self) -> u64 {
+    pub(crate) fn until_ms(&self) -> u64 {
         self.until_ms
     }
 
@@ -82,7 +82,7 @@ impl Watch {
     }
 
     /// Whether the watch may match messages in `queue`. The queue's virtual host is not checked.
-    pub fn may_concern(&self, queue: QueueId) -> bool {
+    pub(crate) fn may_concern(&self, queue: QueueId) -> bool {
         match &self.queue {
             Some((_, id)) => *id == Some(queue),
             None => true,
@@ -90,7 +90,7 @@ impl Watch {
     }
 
     /// Whether a message's encoded properties have the watched ids.
-    pub fn matches_ids(&self, raw: &[u8]) -> bool {
+    pub(crate) fn matches_ids(&self, raw: &[u8]) -> bool {
         let properties = PropertiesRef::new(raw);
         let is = |wanted: &Option<Vec<u8>>, there: Option<&[u8]>| match wanted {
             Some(wanted) => there == Some(wanted),

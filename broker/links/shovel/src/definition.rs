@@ -317,7 +317,7 @@ impl Definition {
     }
 
     /// The source and destination as fields of RabbitMQ's shovel status.
-    pub fn ends(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn ends(&self) -> Vec<(&'static str, String)> {
         let mut ends = match &self.source {
             Source::Queue(queue) if self.src_address.is_some() => vec![
                 ("src_protocol", "amqp10".to_owned()),
@@ -503,7 +503,7 @@ pub type Forward = (BasicPublish, Option<Vec<u8>>);
 
 /// The details of one hop, for the forwarding headers.
 #[derive(Debug, Clone, Copy)]
-pub struct Way<'a> {
+pub(crate) struct Way<'a> {
     /// The cluster's name.
     pub cluster: &'a str,
     /// The source, without its password.

@@ -80,7 +80,7 @@ pub(crate) struct Position {
 
 impl Position {
     /// The part that is stored.
-    pub fn shortened(&self) -> Position {
+    pub(crate) fn shortened(&self) -> Position {
         Position {
             source: self.source.clone(),
             passed: self.passed.iter().take(RANGES_MAX).copied().collect(),

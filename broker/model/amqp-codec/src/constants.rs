@@ -84,7 +84,7 @@ reply_codes! {
 }
 
 /// Longest reply text in octets: a short string.
-pub const REPLY_TEXT_MAX: usize = 255;
+pub(crate) const REPLY_TEXT_MAX: usize = 255;
 
 impl ReplyCode {
     /// The number on the wire.

@@ -32,11 +32,11 @@ pub const FRAME_OVERHEAD: usize = 8;
 pub const FRAME_MIN_SIZE: u32 = 4096;
 /// Largest payload in octets that is accepted when peers agreed on no limit
 /// (frame_max 0).
-pub const PAYLOAD_SIZE_CAP: u32 = 128 << 20;
+pub(crate) const PAYLOAD_SIZE_CAP: u32 = 128 << 20;
 /// A heartbeat frame, whole.
-pub const HEARTBEAT_FRAME: [u8; FRAME_OVERHEAD] = [HEARTBEAT, 0, 0, 0, 0, 0, 0, FRAME_END];
+pub(crate) const HEARTBEAT_FRAME: [u8; FRAME_OVERHEAD] = [HEARTBEAT, 0, 0, 0, 0, 0, 0, FRAME_END];
 /// Octets of the protocol header.
-pub const PROTOCOL_HEADER_SIZE: usize = 8;
+pub(crate) const PROTOCOL_HEADER_SIZE: usize = 8;
 /// What a client opens with, and what the server answers to anything else
 /// before it closes the socket.
 pub const PROTOCOL_HEADER: [u8; PROTOCOL_HEADER_SIZE] = *b"AMQP\x00\x00\x09\x01";
@@ -124,7 +124,7 @@ impl FrameError {
 /// eight more than was agreed, for the sake of clients that do not count the
 /// overhead; so does this.
 #[inline]
-pub const fn payload_size_limit(frame_max: u32) -> u32 {
+pub(crate) const fn payload_size_limit(frame_max: u32) -> u32 {
     if frame_max == 0 || frame_max > PAYLOAD_SIZE_CAP {
         PAYLOAD_SIZE_CAP
     } else {

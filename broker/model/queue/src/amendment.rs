@@ -23,7 +23,7 @@ use crate::entry::EntryError;
 use crate::{QueueId, QueueState, Seq};
 
 /// The limit on the encoded annotations of one message.
-pub const MESSAGE_BYTES_MAX: usize = 32 << 10;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 32 << 10;
 /// The limit on those of one queue, which every replica keeps in memory.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The sequence numbers that one [`Chunk`] covers.

@@ -291,7 +291,7 @@ impl RunSet {
     }
 
     /// The number of messages below `end`. At most one block is read.
-    pub fn count_below(&self, end: Seq) -> u64 {
+    pub(crate) fn count_below(&self, end: Seq) -> u64 {
         let below = |run: Run| run.end().min(end).saturating_sub(run.first);
         let (front, recent) = self.unpacked();
         let blocks = self.blocks().take_while(|block| block.first() < end);
@@ -401,7 +401,7 @@ impl RunSet {
     }
 
     /// Appends a whole run.
-    pub fn push_run(&mut self, run: Run) {
+    pub(crate) fn push_run(&mut self, run: Run) {
         if run.count == 0 {
             return;
         }
@@ -502,7 +502,7 @@ impl RunSet {
     }
 
     /// Takes up to `max` messages from the front: the range to read and where.
-    pub fn take_front(&mut self, max: u32) -> Option<Run> {
+    pub(crate) fn take_front(&mut self, max: u32) -> Option<Run> {
         let runs = self.front_runs();
         let run = runs.front_mut()?;
         let taken = Run {
@@ -521,7 +521,7 @@ impl RunSet {
     }
 
     /// Advances the start of a partly consumed first run to `location`, to shorten the next scan.
-    pub fn advance_front(&mut self, location: Location) {
+    pub(crate) fn advance_front(&mut self, location: Location) {
         if let Some(run) = self.front_runs().front_mut()
             && run.passes(location)
         {

@@ -29,7 +29,7 @@ impl WaitReport {
     }
 
     /// A time that `percent` of the waits did not exceed; `None` without waits.
-    pub fn quantile_ms(&self, percent: u64) -> Option<u64> {
+    pub(crate) fn quantile_ms(&self, percent: u64) -> Option<u64> {
         let rank = self.count().saturating_mul(percent).div_ceil(100).max(1);
         let mut seen = 0;
         let (bound, _) = self.buckets.iter().find(|(_, count)| {

@@ -17,12 +17,12 @@ pub struct Compression(pub(crate) u8);
 
 impl Compression {
     pub const NONE: Self = Self(0);
-    pub const GZIP: Self = Self(1);
+    pub(crate) const GZIP: Self = Self(1);
     /// Snappy's framing format.
-    pub const SNAPPY: Self = Self(2);
+    pub(crate) const SNAPPY: Self = Self(2);
     /// LZ4's frame format.
     pub const LZ4: Self = Self(3);
-    pub const ZSTD: Self = Self(4);
+    pub(crate) const ZSTD: Self = Self(4);
     pub const ALL: [Self; 5] = [Self::NONE, Self::GZIP, Self::SNAPPY, Self::LZ4, Self::ZSTD];
 }
 

@@ -5,7 +5,7 @@ use crate::frame::{Header, UNKNOWN_COMMAND, put_frame};
 use crate::numbers::{Code, Key};
 
 /// Properties or arguments, as names with values.
-pub type Pairs<'a> = Vec<(&'a str, &'a str)>;
+pub(crate) type Pairs<'a> = Vec<(&'a str, &'a str)>;
 
 /// Where a subscription starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -48,11 +48,11 @@ impl Default for Budget {
 
 impl Budget {
     /// The steps after which a slice begins no further unit.
-    pub const SLICE_STEPS: usize = 128 << 10;
+    pub(crate) const SLICE_STEPS: usize = 128 << 10;
     /// The most steps of one slice, and so of one unit.
     pub const UNIT_STEPS_MAX: usize = 4 << 20;
     /// The most steps of one message.
-    pub const STEPS_MAX: usize = 32 << 20;
+    pub(crate) const STEPS_MAX: usize = 32 << 20;
 
     /// A budget of `steps` for work that is one unit.
     pub fn of_unit(steps: usize) -> Budget {

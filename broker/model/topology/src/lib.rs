@@ -68,18 +68,21 @@ pub use access::{
     Permission, SALT_SIZE, TopicPermissions, User, UserLimits, UserPermissions,
 };
 pub use budget::{Budget, Interruption};
+pub(crate) use codec::COMMAND_VERSION;
+pub use codec::DecodeError;
 pub use codec::parameters::{ShovelId, is_reserved_parameter};
-pub use codec::restore_hold::{HOLD_POLICY, RestoreHold, is_restore_policy};
-pub use codec::{COMMAND_VERSION, DecodeError};
+pub(crate) use codec::restore_hold::is_restore_policy;
+pub use codec::restore_hold::{HOLD_POLICY, RestoreHold};
 pub use command::payloads::*;
 pub use command::{ChangeSession, Command, DelayChoices, QueueChoices};
 pub use compatibility::{Compatibility, QuorumRules};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
+pub(crate) use definitions::hide_exported;
 pub use definitions::{
     DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, OMITTED_FIELD,
     RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections, arguments_from_json, arguments_to_json,
-    hide_exported, hide_passwords, keep_passwords, loses_password, table_from_json,
+    hide_passwords, keep_passwords, loses_password, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, belongs_to_exchange, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};

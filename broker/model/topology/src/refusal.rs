@@ -46,7 +46,7 @@ impl Refusal {
     }
 
     /// 530 NOT_ALLOWED for a missing vhost, the reply to connection.open.
-    pub fn no_vhost(vhost: &str) -> Refusal {
+    pub(crate) fn no_vhost(vhost: &str) -> Refusal {
         Refusal::new(ReplyCode::NotAllowed, format!("vhost {vhost} not found"))
     }
 

@@ -409,7 +409,7 @@ impl Topology {
     ///
     /// # Panics
     /// If an invariant is violated.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let mut stored = crate::stored::StoredTotals::default();
         self.vhosts().for_each(|vhost| stored.add(vhost));
         assert_eq!(stored, self.stored);

@@ -101,7 +101,7 @@ impl Environment {
     }
 
     /// Completes a node name with this host's name if it has no `@host` part.
-    pub fn whole_name(&self, name: &str) -> String {
+    pub(crate) fn whole_name(&self, name: &str) -> String {
         if name.contains('@') {
             return name.to_owned();
         }
@@ -205,7 +205,7 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if a cookie file exists and cannot be used.
-    pub fn cookie(&self) -> Result<Option<Cookie>, String> {
+    pub(crate) fn cookie(&self) -> Result<Option<Cookie>, String> {
         if let Some(text) = self.cookie_text() {
             return Ok(Some(Cookie::new(text.trim())));
         }

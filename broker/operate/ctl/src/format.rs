@@ -30,7 +30,7 @@ impl Format {
     }
 
     /// Whether the format is machine-readable. Banners and hints are then suppressed.
-    pub fn is_machine_readable(self) -> bool {
+    pub(crate) fn is_machine_readable(self) -> bool {
         matches!(self, Format::Csv | Format::Json)
     }
 }

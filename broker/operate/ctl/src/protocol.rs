@@ -18,7 +18,7 @@ pub const REQUEST_BYTES_MAX: usize = 64 << 20;
 const VERB_BYTES_MAX: usize = 4096;
 
 /// Maximum reply length in bytes that the client reads.
-pub const REPLY_BYTES_MAX: usize = 1 << 30;
+pub(crate) const REPLY_BYTES_MAX: usize = 1 << 30;
 
 /// Exit codes of rabbitmqctl (sysexits.h).
 pub mod exit {

@@ -13,7 +13,7 @@ use tokio::io::DuplexStream;
 use tokio::time::{Instant, timeout_at};
 
 /// Timeout for all AMQP operations of one HTTP request together.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of the client's only channel.
 const CHANNEL: u16 = 1;
 
@@ -28,7 +28,7 @@ pub enum Closed {
 
 impl Closed {
     /// The reply text without the reply code's name at its start.
-    pub fn explanation(&self) -> &str {
+    pub(crate) fn explanation(&self) -> &str {
         match self {
             Closed::ByServer(_, text) => text.split_once(" - ").map_or(text, |(_, why)| why),
             Closed::Lost => "the node did not answer in time",
@@ -52,7 +52,7 @@ impl From<amqp::Closed> for Closed {
 
 /// The identity under which a connection logs in.
 #[derive(Debug, Clone, Copy)]
-pub enum Login<'a> {
+pub(crate) enum Login<'a> {
     /// The broker itself, which has every permission.
     Broker,
     /// A user name and password.
@@ -107,7 +107,7 @@ impl Channel {
     }
 
     /// Removes the deadline, for a long-lived consumer.
-    pub fn clear_deadline(&mut self) {
+    pub(crate) fn clear_deadline(&mut self) {
         self.deadline = None;
     }
 

@@ -59,7 +59,7 @@ impl Call {
     }
 
     /// A path parameter; empty if the route lacks it.
-    pub fn param(&self, name: &str) -> &str {
+    pub(crate) fn param(&self, name: &str) -> &str {
         self.optional(name).unwrap_or_default()
     }
 
@@ -89,12 +89,12 @@ impl Call {
     }
 
     /// Whether a query parameter is `true`.
-    pub fn is_set(&self, name: &str) -> bool {
+    pub(crate) fn is_set(&self, name: &str) -> bool {
         self.query(name) == Some("true")
     }
 
     /// A query parameter that guards against a change. A misspelled value must not lift the guard.
-    pub fn guard(&self, name: &str) -> Result<bool> {
+    pub(crate) fn guard(&self, name: &str) -> Result<bool> {
         match self.query(name).map(str::to_ascii_lowercase).as_deref() {
             Some("true") => Ok(true),
             Some("false") | None => Ok(false),
@@ -105,12 +105,12 @@ impl Call {
     }
 
     /// Whether the response leaves out statistics. As in RabbitMQ, a query cannot undo the setting.
-    pub fn omits_stats(&self) -> bool {
+    pub(crate) fn omits_stats(&self) -> bool {
         self.statistics.is_disabled || self.is_set("disable_stats")
     }
 
     /// Whether queues have their figures despite [`Self::omits_stats`].
-    pub fn has_queue_totals(&self) -> bool {
+    pub(crate) fn has_queue_totals(&self) -> bool {
         self.statistics.has_queue_totals || self.is_set("enable_queue_totals")
     }
 
@@ -118,7 +118,7 @@ impl Call {
     ///
     /// # Errors
     /// 400 if any range is invalid, even one that the route does not use.
-    pub fn ranges(&self) -> Result<Ranges> {
+    pub(crate) fn ranges(&self) -> Result<Ranges> {
         Ranges::of(&self.query).map_err(|error| Failure::bad_request(error.to_string()))
     }
 
@@ -139,7 +139,7 @@ impl Call {
     ///
     /// # Errors
     /// As [`Call::ranges`].
-    pub fn data_window(&self) -> Result<Option<Window>> {
+    pub(crate) fn data_window(&self) -> Result<Option<Window>> {
         Ok(self.ranges()?.data.map(|range| self.points(range)))
     }
 
@@ -172,7 +172,7 @@ impl Call {
     ///
     /// # Errors
     /// As [`Call::list`].
-    pub fn list_rows<T: Send + 'static>(
+    pub(crate) fn list_rows<T: Send + 'static>(
         &self,
         rows: Vec<T>,
         order: &[&str],
@@ -183,7 +183,7 @@ impl Call {
     }
 
     /// Replies with the requested columns of one object.
-    pub fn one(&self, mut item: Value) -> Result {
+    pub(crate) fn one(&self, mut item: Value) -> Result {
         if let Some(columns) = Columns::of(&self.query) {
             columns.pick(&mut item);
         }
@@ -206,7 +206,7 @@ impl Call {
     ///
     /// # Errors
     /// 404 if the virtual host in the path does not exist.
-    pub fn visible<'a>(&self, topology: &'a Topology) -> Result<Vec<&'a VHost>> {
+    pub(crate) fn visible<'a>(&self, topology: &'a Topology) -> Result<Vec<&'a VHost>> {
         match self.optional("vhost") {
             Some(name) => Ok(vec![topology.vhost(name).ok_or_else(Failure::missing)?]),
             None => Ok(topology
@@ -222,7 +222,7 @@ impl Call {
     ///
     /// # Errors
     /// An external backend has not decided yet. The handler runs again once it has.
-    pub fn entered(&self) -> Result<Vec<String>> {
+    pub(crate) fn entered(&self) -> Result<Vec<String>> {
         let topology = self.topology();
         let mut names = Vec::from_iter(topology.vhosts().map(|vhost| vhost.name().to_string()));
         names.retain(|name| self.caller.enters(&topology, name));
@@ -233,7 +233,7 @@ impl Call {
     }
 
     /// The names of virtual hosts whose totals the user sees.
-    pub fn seen(&self, topology: &Topology) -> BTreeSet<String> {
+    pub(crate) fn seen(&self, topology: &Topology) -> BTreeSet<String> {
         topology
             .vhosts()
             .filter(|vhost| self.caller.sees(topology, vhost.name()))

@@ -87,12 +87,12 @@ pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondi
 }
 
 /// Whether a group would lose its majority without this cluster node.
-pub fn is_critical(node: &NodeReport) -> bool {
+pub(crate) fn is_critical(node: &NodeReport) -> bool {
     node.critical.is_some() || !critical_groups(node).is_empty()
 }
 
 /// Groups that would have no majority without this node.
-pub fn critical_groups(node: &NodeReport) -> Vec<u32> {
+pub(crate) fn critical_groups(node: &NodeReport) -> Vec<u32> {
     let none_to_spare = node.groups.iter().filter(|group| group.spare == 0);
     none_to_spare.map(|group| group.group).collect()
 }

@@ -53,7 +53,7 @@ pub fn fields<'a, const N: usize>(
 ///
 /// # Errors
 /// 400 for anything else.
-pub fn text<'a>(value: &'a Value, name: &str) -> Result<&'a str> {
+pub(crate) fn text<'a>(value: &'a Value, name: &str) -> Result<&'a str> {
     value
         .as_str()
         .ok_or_else(|| Failure::bad_request(json!(["not_string", name])))

@@ -83,13 +83,13 @@ impl View {
     }
 
     /// Whether the sort column is one of `known`, or there is none.
-    pub fn sorts_within(&self, known: &[&str]) -> bool {
+    pub(crate) fn sorts_within(&self, known: &[&str]) -> bool {
         let first = self.sort.as_deref().and_then(|sort| sort.split('.').next());
         first.is_none_or(|column| known.contains(&column))
     }
 
     /// Whether the query asks only for columns of `known`.
-    pub fn shows_within(&self, known: &[&str]) -> bool {
+    pub(crate) fn shows_within(&self, known: &[&str]) -> bool {
         let columns = self.columns.as_ref();
         columns.is_some_and(|columns| columns.all(|column| known.contains(&column)))
     }
@@ -117,7 +117,7 @@ impl View {
     }
 
     /// Whether the query asks for one page.
-    pub fn is_paged(&self) -> bool {
+    pub(crate) fn is_paged(&self) -> bool {
         self.page.is_some()
     }
 
@@ -126,7 +126,7 @@ impl View {
     ///
     /// # Errors
     /// 400 for a page that is out of range.
-    pub fn select_named<T>(
+    pub(crate) fn select_named<T>(
         self,
         mut rows: Vec<T>,
         names: fn(&T) -> (&str, &str),

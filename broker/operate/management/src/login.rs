@@ -53,13 +53,13 @@ pub struct Caller {
 
 impl Caller {
     /// The user's identity for permission checks.
-    pub fn actor(&self) -> Actor<'_> {
+    pub(crate) fn actor(&self) -> Actor<'_> {
         let external = self.identity.as_deref().and_then(Identity::permissions);
         Actor::named(&self.name, external)
     }
 
     /// Whether a check was refused only because the backend has not been asked yet.
-    pub fn has_unresolved(&self) -> bool {
+    pub(crate) fn has_unresolved(&self) -> bool {
         self.identity
             .as_ref()
             .is_some_and(|identity| identity.has_unresolved())
@@ -70,17 +70,17 @@ impl Caller {
     }
 
     /// `administrator`.
-    pub fn is_admin(&self) -> bool {
+    pub(crate) fn is_admin(&self) -> bool {
         self.has(&["administrator"])
     }
 
     /// `administrator` or `monitoring`.
-    pub fn is_monitor(&self) -> bool {
+    pub(crate) fn is_monitor(&self) -> bool {
         self.has(&["administrator", "monitoring"])
     }
 
     /// `administrator` or `policymaker`.
-    pub fn is_policymaker(&self) -> bool {
+    pub(crate) fn is_policymaker(&self) -> bool {
         self.has(&["administrator", "policymaker"])
     }
 
@@ -89,7 +89,7 @@ impl Caller {
     }
 
     /// Whether the user may enter a virtual host.
-    pub fn enters(&self, topology: &Topology, vhost: &str) -> bool {
+    pub(crate) fn enters(&self, topology: &Topology, vhost: &str) -> bool {
         topology.check_vhost_access(&self.actor(), vhost).is_ok()
     }
 
@@ -100,7 +100,7 @@ impl Caller {
     }
 
     /// Whether the user sees that a virtual host exists.
-    pub fn sees(&self, topology: &Topology, vhost: &str) -> bool {
+    pub(crate) fn sees(&self, topology: &Topology, vhost: &str) -> bool {
         self.is_monitor() || self.enters(topology, vhost)
     }
 }

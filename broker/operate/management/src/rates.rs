@@ -287,12 +287,12 @@ impl Samples {
     }
 
     /// The cursors for the changes of the next snapshot.
-    pub fn cursors(&self) -> Cursors {
+    pub(crate) fn cursors(&self) -> Cursors {
         self.queues.cursors.clone()
     }
 
     /// Takes a statistics snapshot. This may be slow, so hold no lock meanwhile.
-    pub fn look(api: &Api, groups: BTreeMap<u32, GroupChanges>) -> Seen {
+    pub(crate) fn look(api: &Api, groups: BTreeMap<u32, GroupChanges>) -> Seen {
         api.traffic.sample();
         Seen {
             now_ms: api.node.now_ms(),
@@ -302,7 +302,7 @@ impl Samples {
     }
 
     /// Precedes [`Samples::take`]. Returns the queues that no leader reports any more.
-    pub fn find_unreported(&mut self, seen: &Seen) -> Vec<u64> {
+    pub(crate) fn find_unreported(&mut self, seen: &Seen) -> Vec<u64> {
         self.queues.find_unreported(&seen.groups)
     }
 
@@ -342,7 +342,7 @@ impl Samples {
     }
 
     /// A queue's last reported values, and the time of that report.
-    pub fn last_reported(&self, id: u64) -> Option<(QueueSample, u64)> {
+    pub(crate) fn last_reported(&self, id: u64) -> Option<(QueueSample, u64)> {
         self.queues.last_reported(id)
     }
 
@@ -375,7 +375,12 @@ impl Samples {
     }
 
     /// Adds the churn counters and their rates.
-    pub fn put_churn(&self, out: &mut Map<String, Value>, churn: &Churn, range: Option<Range>) {
+    pub(crate) fn put_churn(
+        &self,
+        out: &mut Map<String, Value>,
+        churn: &Churn,
+        range: Option<Range>,
+    ) {
         let values = churn.values();
         for ((at, name), value) in Churn::NAMES.iter().enumerate().zip(values) {
             out.insert((*name).to_owned(), json!(value));
@@ -398,7 +403,7 @@ impl Samples {
     }
 
     /// Adds the rates of a node's resource use and counters.
-    pub fn put_node(&self, out: &mut Map<String, Value>, name: &str, range: Option<Range>) {
+    pub(crate) fn put_node(&self, out: &mut Map<String, Value>, name: &str, range: Option<Range>) {
         let empty = Series::default();
         let series = self.nodes.get(name).unwrap_or(&empty);
         for (at, (name, _)) in NODE_FIGURES.iter().enumerate() {
@@ -411,7 +416,7 @@ impl Samples {
     }
 
     /// Adds a node's `absence` and replication lag, with their history.
-    pub fn put_standing(
+    pub(crate) fn put_standing(
         &self,
         out: &mut Map<String, Value>,
         node: &NodeReport,

@@ -61,7 +61,7 @@ impl Failure {
     }
 
     /// 400.
-    pub fn bad_request(reason: impl Into<Value>) -> Failure {
+    pub(crate) fn bad_request(reason: impl Into<Value>) -> Failure {
         Failure::new(400, "bad_request", reason)
     }
 
@@ -71,12 +71,12 @@ impl Failure {
     }
 
     /// 404 with a reason.
-    pub fn not_found(reason: impl Into<Value>) -> Failure {
+    pub(crate) fn not_found(reason: impl Into<Value>) -> Failure {
         Failure::new(404, "not_found", reason)
     }
 
     /// 401 for a known user who lacks permission.
-    pub fn not_authorised(reason: impl Into<Value>) -> Failure {
+    pub(crate) fn not_authorised(reason: impl Into<Value>) -> Failure {
         Failure::new(401, "not_authorised", reason)
     }
 }
@@ -146,12 +146,12 @@ fn status_code(status: u16) -> StatusCode {
 
 impl Reply {
     /// Converts the reply to an HTTP response.
-    pub fn into_response(self) -> Response<Body> {
+    pub(crate) fn into_response(self) -> Response<Body> {
         self.into_response_with(())
     }
 
     /// The same. A streamed response holds `permit` until its end.
-    pub fn into_response_with(self, permit: impl Send + 'static) -> Response<Body> {
+    pub(crate) fn into_response_with(self, permit: impl Send + 'static) -> Response<Body> {
         match self {
             Reply::Stream(json) => typed(200, "application/json", json.into_body(permit)),
             Reply::Json(value) => json_response(200, &value),
@@ -187,7 +187,7 @@ impl Reply {
 
 impl Failure {
     /// Converts the error to an HTTP response.
-    pub fn into_response(self) -> Response<Body> {
+    pub(crate) fn into_response(self) -> Response<Body> {
         let body = json!({"error": self.error, "reason": self.reason});
         let mut response = json_response(self.status, &body);
         if self.status == 401 {

@@ -38,7 +38,7 @@ use crate::shares::{CONNECTIONS_MAX, Permit, Seat};
 use crate::{audit, external, openapi, page, restrictions, text};
 
 /// Maximum size of a request body, unless `management.http.max_body_size` is set.
-pub const BODY_BYTES_MAX: usize = 20_000_000;
+pub(crate) const BODY_BYTES_MAX: usize = 20_000_000;
 /// Timeout for a request head and for an idle connection. Many tools poll every 30 s or 60 s, and a
 /// timeout equal to their interval would race with their requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);

@@ -59,7 +59,7 @@ impl Pieces {
 
     /// Renders the first chunk and starts a task for the others, which holds `permit`. Must be
     /// called on a blocking thread of the runtime.
-    pub fn into_body(mut self, permit: impl Send + 'static) -> Body {
+    pub(crate) fn into_body(mut self, permit: impl Send + 'static) -> Body {
         body_of(move || self.chunk(), permit)
     }
 

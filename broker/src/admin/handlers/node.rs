@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{Result, arg};
 
 /// Names and descriptions of RabbitMQ's feature flags from 3.8 to 3.13. All are enabled.
-pub const FEATURE_FLAGS: &[(&str, &str)] = &[
+pub(crate) const FEATURE_FLAGS: &[(&str, &str)] = &[
     (
         "classic_mirrored_queue_version",
         "Support setting version for classic mirrored queues",

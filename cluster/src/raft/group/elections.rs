@@ -137,7 +137,7 @@ pub(super) async fn admits<R: AsyncRuntime, M: Machine>(
 
 impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// Makes the group's timeouts follow these measurements. Only the first call counts.
-    pub fn follow_timings(&self, source: TimingSource) {
+    pub(crate) fn follow_timings(&self, source: TimingSource) {
         let _ = self.elections.source.set(source);
     }
 }

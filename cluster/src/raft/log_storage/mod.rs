@@ -41,14 +41,14 @@ pub use adapter::LogStorage;
 use recent::Recent;
 
 /// Payload bytes of one read for replication, unless one entry is larger.
-pub const READ_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const READ_BYTES_MAX: u64 = 1 << 20;
 /// Bytes of bodies that a group holds in memory for its readers; the others are read from the
 /// journal.
-pub const RECENT_BYTES_MAX: usize = 4 << 20;
+pub(crate) const RECENT_BYTES_MAX: usize = 4 << 20;
 /// Bytes of applied bodies that a leader keeps, because spare followers get them later.
 const SPARE_BYTES_MAX: usize = 128 << 10;
 /// Minimum number of entries between two commit hints.
-pub const COMMIT_HINT_ENTRIES: u64 = 1024;
+pub(crate) const COMMIT_HINT_ENTRIES: u64 = 1024;
 
 struct Inner {
     index: LogIndex,
@@ -62,7 +62,7 @@ struct Inner {
 }
 
 /// Intercepts a group's flush notifications and decides when to pass them to Raft.
-pub trait Keeper: Send + Sync {
+pub(crate) trait Keeper: Send + Sync {
     /// The log has grown up to `last`.
     fn appended(&self, last: LogId);
 
@@ -158,7 +158,7 @@ impl RaftLog {
     }
 
     /// Routes flush notifications through `keeper`. Only the first call has an effect.
-    pub fn keep_with(&self, keeper: Arc<dyn Keeper>) {
+    pub(crate) fn keep_with(&self, keeper: Arc<dyn Keeper>) {
         let _ = self.keeper.set(keeper);
     }
 

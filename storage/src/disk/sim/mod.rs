@@ -29,7 +29,7 @@ use inode::{Keep, Random};
 use state::{Node, Operation, State, apply_names};
 
 /// The unit that a disk writes atomically.
-pub const SECTOR_BYTES: usize = 512;
+pub(crate) const SECTOR_BYTES: usize = 512;
 
 /// The default capacity.
 const CAPACITY_BYTES: u64 = 1 << 40;

@@ -112,7 +112,7 @@ fn protocol(name: &str, value: &Value) -> Wrong {
 }
 
 /// Whether a parameter names AMQP 1.0 as the protocol of `side`, which is `src` or `dest`.
-pub fn speaks_amqp10(value: &Value, side: &str) -> bool {
+pub(crate) fn speaks_amqp10(value: &Value, side: &str) -> bool {
     value
         .get(format!("{side}-protocol"))
         .and_then(Value::as_str)

@@ -97,7 +97,7 @@ impl Admin {
 
     /// Compares the replicas of every group, and waits up to `timeout` for those that lag. Returns
     /// `None` if nothing is replicated.
-    pub fn compare_replicas(&self, timeout: Duration) -> Option<Vec<GroupCheck>> {
+    pub(crate) fn compare_replicas(&self, timeout: Duration) -> Option<Vec<GroupCheck>> {
         Some(self.mode.member()?.mirror_check.compare(timeout))
     }
 }

@@ -44,7 +44,7 @@ impl AdminLock {
     ///
     /// # Errors
     /// Returns a message that names the conflicting command.
-    pub fn try_acquire(&self, command: &str) -> Result<Option<AdminGuard<'_>>, String> {
+    pub(crate) fn try_acquire(&self, command: &str) -> Result<Option<AdminGuard<'_>>, String> {
         let mut known = RESTARTING_COMMANDS.iter().chain(SHARED_COMMANDS);
         let Some(command) = known.find(|known| **known == command).copied() else {
             return Ok(None);

@@ -38,7 +38,7 @@ impl Readiness {
     }
 
     /// Records that cluster bootstrap is waiting for other initial members.
-    pub fn set_awaits_initial_members(&self, why: String) {
+    pub(crate) fn set_awaits_initial_members(&self, why: String) {
         self.set_not_ready_reason(Some(why));
         self.awaits_initial_members.store(true, Ordering::Relaxed);
     }

@@ -233,7 +233,7 @@ impl Base {
 
     /// The message tracing state of this node.
     #[inline]
-    pub fn tracing(&self) -> &Tracing {
+    pub(crate) fn tracing(&self) -> &Tracing {
         &self.tracing
     }
 
@@ -268,7 +268,7 @@ impl Base {
 
     /// Converts a result of [`Self::now_ms`] to seconds since the node started.
     #[inline]
-    pub fn uptime_s_at(&self, now_ms: u64) -> u32 {
+    pub(crate) fn uptime_s_at(&self, now_ms: u64) -> u32 {
         (self.clock.uptime_ms_at(now_ms) / 1000) as u32
     }
 
@@ -307,7 +307,7 @@ impl Base {
     }
 
     /// Wakes the timer task because a group's next timer moved earlier.
-    pub fn wake_timers(&self) {
+    pub(crate) fn wake_timers(&self) {
         self.timer.notify_one();
     }
 }

@@ -78,7 +78,7 @@ impl Stop {
     }
 
     /// Whether the node must convert its data when it closes its store.
-    pub fn is_converting(&self) -> bool {
+    pub(crate) fn is_converting(&self) -> bool {
         self.next.lock().convert
     }
 

@@ -21,7 +21,7 @@ use leveret_topology::QueueInfo;
 
 /// The limit on queued delivery bytes per connection. Queues skip the connection's consumers until
 /// it has drained.
-pub const OUTBOX_BYTES_MAX: usize = 1 << 20;
+pub(crate) const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
 /// The same limit while the node's memory budget is exceeded.
 const OUTBOX_BYTES_TIGHT: usize = 64 << 10;
@@ -54,7 +54,7 @@ pub enum Event {
 
 impl Event {
     /// Whether the event concerns the whole connection and may overtake deliveries and replies.
-    pub fn is_urgent(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         !matches!(self, Event::ConsumerCancelled { .. })
     }
 }
@@ -101,7 +101,7 @@ pub struct Outbox {
 
 impl Outbox {
     /// Creates an outbox that takes fewer deliveries while `budget` is exceeded.
-    pub fn within_budget(budget: Arc<MemoryBudget>) -> Outbox {
+    pub(crate) fn within_budget(budget: Arc<MemoryBudget>) -> Outbox {
         Outbox {
             budget: Some(budget),
             ..Outbox::default()
@@ -109,7 +109,7 @@ impl Outbox {
     }
 
     /// Sets [`Link::is_mover`]. Call it before the connection has a consumer.
-    pub fn set_mover(&self) {
+    pub(crate) fn set_mover(&self) {
         self.is_mover.store(true, Ordering::Relaxed);
     }
 
@@ -162,7 +162,7 @@ impl Outbox {
 
     /// Whether the deliveries that the connection has taken must be marked as redelivered.
     #[inline]
-    pub fn take_marked(&self) -> bool {
+    pub(crate) fn take_marked(&self) -> bool {
         self.marked.load(Ordering::Acquire) && self.marked.swap(false, Ordering::AcqRel)
     }
 
@@ -207,7 +207,7 @@ impl Outbox {
 
     /// Whether so many events are queued that the connection should stop reading.
     #[inline]
-    pub fn is_congested(&self) -> bool {
+    pub(crate) fn is_congested(&self) -> bool {
         self.congested.load(Ordering::Relaxed)
     }
 
@@ -229,7 +229,7 @@ impl Outbox {
     }
 
     /// Takes only the urgent events, for a connection whose output buffer is full.
-    pub fn take_urgent(&self, events: &mut Vec<Event>) {
+    pub(crate) fn take_urgent(&self, events: &mut Vec<Event>) {
         let mut inner = self.inner.lock();
         events.extend(inner.events.extract_if(.., |event| event.is_urgent()));
         if inner.events.len() < EVENTS_MAX && self.is_congested() {
@@ -239,7 +239,7 @@ impl Outbox {
 
     /// Returns credit for `bytes` of deliveries that were sent. The result says whether the outbox
     /// is less than half full, so that waiting consumers should be resumed.
-    pub fn return_credit(&self, bytes: usize) -> bool {
+    pub(crate) fn return_credit(&self, bytes: usize) -> bool {
         let before = self.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
         before - bytes < OUTBOX_BYTES_MAX / 2
     }
@@ -251,7 +251,7 @@ impl Outbox {
 
     /// The next consumer to resume, if there is credit. Consumers resume one at a time, each for one
     /// turn. One that has more to deliver then waits behind the others.
-    pub fn next_waiter(&self) -> Option<Waiter> {
+    pub(crate) fn next_waiter(&self) -> Option<Waiter> {
         let mut inner = self.inner.lock();
         let is_full = self.queued_bytes.load(Ordering::Acquire) >= self.bytes_max();
         if is_full {

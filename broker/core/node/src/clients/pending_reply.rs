@@ -89,7 +89,7 @@ pub enum Question {
 /// Consumers, with their groups, whose connection ended before it saw the answer to their attach.
 /// They must be released, or they would hold messages forever.
 #[derive(Debug, Default)]
-pub struct Orphans(Mutex<Vec<(GroupId, ConsumerSlot)>>);
+pub(crate) struct Orphans(Mutex<Vec<(GroupId, ConsumerSlot)>>);
 
 impl Orphans {
     /// Takes all recorded consumers.
@@ -163,7 +163,7 @@ impl PendingReply {
 
     /// Marks this as a request to attach a consumer in `group`. If the answer is never taken, the
     /// consumer is added to `orphans`.
-    pub fn track_orphan(&self, group: GroupId, orphans: &Arc<Orphans>) {
+    pub(crate) fn track_orphan(&self, group: GroupId, orphans: &Arc<Orphans>) {
         // Called once per request.
         let _ = self.orphans.set((group, Arc::clone(orphans)));
     }
@@ -197,14 +197,14 @@ impl PendingReply {
     }
 
     /// Whether the answer has arrived.
-    pub fn is_answered(&self) -> bool {
+    pub(crate) fn is_answered(&self) -> bool {
         self.answer.lock().is_some()
     }
 }
 
 /// The requests of the method that is being handled, in the order in which it made them.
 #[derive(Debug, Default)]
-pub struct Asked {
+pub(crate) struct Asked {
     replies: Vec<Arc<PendingReply>>,
     /// The position in `replies` that the current run of the handler has reached.
     at: usize,

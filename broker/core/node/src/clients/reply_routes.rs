@@ -77,7 +77,7 @@ type Consumer = (Arc<Outbox>, u64);
 /// The direct reply-to consumers of this node, by token. A channel has at most one, which bounds
 /// the map.
 #[derive(Default)]
-pub struct ReplyRoutes(RwLock<FxHashMap<Box<str>, Consumer>>);
+pub(crate) struct ReplyRoutes(RwLock<FxHashMap<Box<str>, Consumer>>);
 
 impl std::fmt::Debug for ReplyRoutes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

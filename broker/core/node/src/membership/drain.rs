@@ -66,7 +66,7 @@ pub enum DrainError {
 }
 
 /// Drains and revives this node.
-pub struct Drainer {
+pub(crate) struct Drainer {
     base: Arc<Base>,
     groups: Arc<Groups>,
     holders: Arc<Holders>,

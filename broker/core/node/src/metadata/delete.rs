@@ -17,7 +17,7 @@ impl MetadataLog {
     /// Returns the number of deleted messages and the location that must be durable before the
     /// client is answered, or the refusal of `check` or of the topology. Returns `None` if only the
     /// queue's leader can decide: see [`crate::Queues::delete_for`].
-    pub fn try_delete_if(
+    pub(crate) fn try_delete_if(
         &self,
         queue: &QueueInfo,
         is_conditional: bool,

@@ -226,14 +226,14 @@ impl MetadataLog {
 
     /// Returns the index of a command if some node may still serve clients without it. An `index`
     /// of `None` stands for the last command applied here.
-    pub fn unpropagated_command(&self, index: Option<u64>) -> Option<u64> {
+    pub(crate) fn unpropagated_command(&self, index: Option<u64>) -> Option<u64> {
         let proposals = self.cluster()?.groups.proposals();
         let index = index.unwrap_or_else(|| self.base.topology.latest_command());
         (!proposals.is_propagated(index)).then_some(index)
     }
 
     /// Answers `Ended` once [`Self::unpropagated_command`] returns `None` for `index`.
-    pub fn await_propagation(
+    pub(crate) fn await_propagation(
         &self,
         index: Option<u64>,
         reply: &Arc<PendingReply>,
@@ -252,7 +252,7 @@ impl MetadataLog {
     ///
     /// `proposed` says that a command of the connection may still be in flight. The close is then
     /// proposed even if the connection owns no queue yet, and is ordered after that command.
-    pub fn close_owner(&self, owner: OwnerId, proposed: bool) {
+    pub(crate) fn close_owner(&self, owner: OwnerId, proposed: bool) {
         if !proposed && self.base.topology().queues_of_owner(owner).is_empty() {
             return;
         }
@@ -261,7 +261,11 @@ impl MetadataLog {
     }
 
     /// Like [`Self::close_owner`], but answers once the queues are deleted.
-    pub fn close_owner_for(&self, owner: OwnerId, reply: &Arc<PendingReply>) -> Option<Answer> {
+    pub(crate) fn close_owner_for(
+        &self,
+        owner: OwnerId,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
         if self.base.topology().queues_of_owner(owner).is_empty() {
             return Some(Answer::Ended);
         }

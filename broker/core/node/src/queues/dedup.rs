@@ -107,7 +107,7 @@ impl DuplicateChecks {
     }
 
     /// The most bytes that the checks add to the entries of one message.
-    pub fn bytes_max(&self) -> usize {
+    pub(crate) fn bytes_max(&self) -> usize {
         self.rules.len() * leveret_queue::dedup::CHECK_BYTES
     }
 

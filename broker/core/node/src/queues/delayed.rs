@@ -33,7 +33,7 @@ pub(crate) fn without_mandatory_mark(properties: &[u8]) -> Vec<u8> {
 
 /// The part of a route that ends at delay queues.
 #[derive(Debug)]
-pub struct Delayed<'a> {
+pub(crate) struct Delayed<'a> {
     /// The delay queues.
     pub queues: Vec<Arc<QueueInfo>>,
     /// The other queues of the route.

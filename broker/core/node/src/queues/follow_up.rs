@@ -28,7 +28,7 @@ impl FollowUp {
     }
 
     /// Adds the follow-up work of another call.
-    pub fn merge(&mut self, other: FollowUp) {
+    pub(crate) fn merge(&mut self, other: FollowUp) {
         self.dead.extend(other.dead);
         self.unused.extend(other.unused);
         self.wakes.extend(other.wakes);

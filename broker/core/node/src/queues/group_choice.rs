@@ -66,7 +66,7 @@ impl Queues {
 
     /// Makes a client's declare prefer a placed group of its class that this node leads. The
     /// metadata machine has the last word. See `own_group` for `is_for_replies`.
-    pub fn prefer_local_group(&self, declare: &mut DeclareQueue, is_for_replies: bool) {
+    pub(crate) fn prefer_local_group(&self, declare: &mut DeclareQueue, is_for_replies: bool) {
         let is_local = self.base.config.queues.leader_locator == LeaderLocator::ClientLocal
             || (is_for_replies && self.leads_reply_queues());
         let Some(cluster) = self.cluster().filter(|_| is_local) else {

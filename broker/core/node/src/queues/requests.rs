@@ -25,7 +25,7 @@ impl Queues {
 
     /// Asks for a queue's numbers of ready messages and consumers. The answer is `Counts`. `touch`
     /// marks a declare, which restarts the `x-expires` timer.
-    pub fn counts_for(
+    pub(crate) fn counts_for(
         &self,
         queue: &QueueInfo,
         touch: bool,
@@ -39,7 +39,7 @@ impl Queues {
     }
 
     /// Removes a queue's ready messages. The answer is `Purged`.
-    pub fn purge_for(
+    pub(crate) fn purge_for(
         &self,
         queue: &QueueInfo,
         now_ms: u64,
@@ -55,7 +55,7 @@ impl Queues {
     ///
     /// The answer is `Purged` once the queue is deleted, or `Counts` if the condition does not
     /// hold.
-    pub fn delete_for(
+    pub(crate) fn delete_for(
         &self,
         queue: &QueueInfo,
         if_empty: bool,
@@ -68,7 +68,7 @@ impl Queues {
     }
 
     /// The numbers of ready messages and consumers of any queue. Blocks.
-    pub fn counts_and_wait(&self, queue: &QueueInfo) -> Option<(u64, u32)> {
+    pub(crate) fn counts_and_wait(&self, queue: &QueueInfo) -> Option<(u64, u32)> {
         let now_ms = self.base.now_ms();
         match wait_for(Question::Counts, |reply| {
             self.counts_for(queue, false, now_ms, reply)
@@ -90,7 +90,7 @@ impl Queues {
     }
 
     /// The blocking form of [`Self::delete_for`].
-    pub fn delete_and_wait(
+    pub(crate) fn delete_and_wait(
         &self,
         queue: &QueueInfo,
         if_empty: bool,

@@ -33,7 +33,7 @@ impl Journals {
 }
 
 /// Collects the entries that [`enqueue_route`] fills.
-pub trait EntrySink {
+pub(crate) trait EntrySink {
     /// The entry for the next operation, which names `queues` of `group`. A sink that can do so
     /// starts a new entry if the current one lacks [slots](EntryBuilder::has_slots).
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder;
@@ -57,7 +57,7 @@ impl EntrySink for SeparateEntries {
 /// Returns `false` if the sink gave an entry without enough slots. Some queues then lack the
 /// message.
 #[inline]
-pub fn enqueue_route(
+pub(crate) fn enqueue_route(
     sink: &mut impl EntrySink,
     route: &[Arc<QueueInfo>],
     checks: Option<&DuplicateChecks>,
@@ -74,7 +74,7 @@ pub fn enqueue_route(
 }
 
 /// The groups of a route, each once and in ascending order.
-pub fn groups_of(route: &[Arc<QueueInfo>]) -> Vec<GroupId> {
+pub(crate) fn groups_of(route: &[Arc<QueueInfo>]) -> Vec<GroupId> {
     let mut groups: Vec<GroupId> = route.iter().map(|queue| queue.group).collect();
     groups.sort_unstable();
     groups.dedup();

@@ -54,7 +54,7 @@ impl Transaction {
 
     /// Like [`Transaction::publish`], with the route's checks for duplicates.
     #[must_use]
-    pub fn publish_checked(
+    pub(crate) fn publish_checked(
         &mut self,
         queues: &[Arc<QueueInfo>],
         checks: Option<&DuplicateChecks>,
@@ -131,7 +131,7 @@ impl Transaction {
 
 impl Queues {
     /// The maximum size of one transaction in bytes.
-    pub fn transaction_bytes_max(&self) -> usize {
+    pub(crate) fn transaction_bytes_max(&self) -> usize {
         /// Less than one journal record.
         const STANDALONE_MAX: usize = 192 << 20;
         /// Each group's part must fit into one frame between nodes.
@@ -151,7 +151,7 @@ impl Queues {
     /// # Errors
     /// Returns the limit in bytes that they exceed.
     #[inline]
-    pub fn check_open_transactions(&self, bytes: usize) -> Result<(), u64> {
+    pub(crate) fn check_open_transactions(&self, bytes: usize) -> Result<(), u64> {
         let (open, limit) = self.open_transactions(bytes);
         if open <= limit { Ok(()) } else { Err(limit) }
     }
@@ -190,7 +190,7 @@ impl Queues {
     /// In a cluster the commit is atomic per group only. Publishes go first, then settlements, and
     /// the answer comes when all groups have committed. As in RabbitMQ, a node that dies earlier
     /// can leave the transaction applied in some groups and not in others.
-    pub fn commit_for(
+    pub(crate) fn commit_for(
         self: &Arc<Self>,
         mut transaction: Transaction,
         now_ms: u64,

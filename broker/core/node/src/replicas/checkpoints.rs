@@ -39,7 +39,7 @@ pub enum CheckpointError {
 }
 
 /// Frees the journal of a cluster member.
-pub struct Checkpoints {
+pub(crate) struct Checkpoints {
     base: Arc<Base>,
     groups: Arc<Groups>,
     rpc: Arc<PeerRpc>,

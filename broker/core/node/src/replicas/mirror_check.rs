@@ -116,7 +116,7 @@ impl GroupCheck {
 }
 
 /// Coordinates comparisons of replicas, and takes part in those of the peers.
-pub struct MirrorCheck {
+pub(crate) struct MirrorCheck {
     base: Arc<Base>,
     groups: Arc<Groups>,
     rpc: Arc<PeerRpc>,

@@ -113,7 +113,7 @@ impl ClientSession {
     ///
     /// # Errors
     /// As [`ClientSession::ask`].
-    pub fn await_propagation(&mut self, index: Option<u64>) -> Result<(), Fault> {
+    pub(crate) fn await_propagation(&mut self, index: Option<u64>) -> Result<(), Fault> {
         let lagging = self.parts.metadata.unpropagated_command(index);
         if lagging.is_some() || self.asked.was_asked(Question::Everywhere) {
             self.ask(Question::Everywhere, |parts, reply| {
@@ -128,7 +128,7 @@ impl ClientSession {
     ///
     /// # Errors
     /// As [`ClientSession::ask`].
-    pub fn in_use_elsewhere(&mut self, user: &str, vhost: &str) -> Result<InUse, Fault> {
+    pub(crate) fn in_use_elsewhere(&mut self, user: &str, vhost: &str) -> Result<InUse, Fault> {
         let answer = self.ask(Question::InUse, |parts, reply| {
             parts.peers.in_use_elsewhere_for(user, vhost, reply)
         })?;

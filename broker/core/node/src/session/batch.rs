@@ -277,7 +277,7 @@ impl ClientSession {
 
     /// Encodes the confirms of all publishes that have become durable or committed, and returns how
     /// many were acked. `generation_of` returns the generation of an open channel.
-    pub fn encode_confirms(
+    pub(crate) fn encode_confirms(
         &mut self,
         generation_of: impl Fn(u16) -> u32,
         out: &mut impl Encoder,

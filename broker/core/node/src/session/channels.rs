@@ -107,7 +107,7 @@ impl ClientSession {
     }
 
     /// Returns the generation for the next channel that is opened.
-    pub fn next_generation(&mut self) -> u32 {
+    pub(crate) fn next_generation(&mut self) -> u32 {
         self.generation = self.generation.wrapping_add(1);
         self.generation
     }

@@ -133,19 +133,19 @@ impl ClientSession {
 
     /// Whether any delivery taken from the outbox is not encoded yet.
     #[inline]
-    pub fn has_deliveries(&self) -> bool {
+    pub(crate) fn has_deliveries(&self) -> bool {
         !self.deliveries.is_empty()
     }
 
     /// Whether any event taken from the outbox is still unhandled.
     #[inline]
-    pub fn has_events(&self) -> bool {
+    pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
     /// Moves the unhandled events to `events`. With `urgent`, moves only those that may overtake
     /// earlier deliveries and replies.
-    pub fn take_events(&mut self, events: &mut Vec<Event>, urgent: bool) {
+    pub(crate) fn take_events(&mut self, events: &mut Vec<Event>, urgent: bool) {
         if urgent {
             events.extend(self.events.extract_if(.., |event| event.is_urgent()));
         } else {
@@ -154,7 +154,7 @@ impl ClientSession {
     }
 
     /// Takes all deliveries and events from the outbox.
-    pub fn take_outbox(&mut self) {
+    pub(crate) fn take_outbox(&mut self) {
         if self.deliveries.is_empty() && self.events.is_empty() {
             self.outbox.take(&mut self.deliveries, &mut self.events);
         } else {
@@ -166,13 +166,13 @@ impl ClientSession {
     }
 
     /// Takes from the outbox the events that must not wait for the output to drain.
-    pub fn take_urgent(&mut self) {
+    pub(crate) fn take_urgent(&mut self) {
         self.outbox.take_urgent(&mut self.events);
     }
 
     /// Drops the cancel notification of a consumer that the client has cancelled itself. It would
     /// otherwise hit the next consumer that gets the same handle.
-    pub fn forget_cancelled(&mut self, of: u64) {
+    pub(crate) fn forget_cancelled(&mut self, of: u64) {
         let is_stale =
             |event: &Event| matches!(event, Event::ConsumerCancelled { handle } if *handle == of);
         self.events.retain(|event| !is_stale(event));
@@ -192,7 +192,7 @@ impl ClientSession {
     }
 
     /// Returns `bytes` of credit to the outbox, and resumes consumers that waited for it.
-    pub fn return_credit(&mut self, bytes: usize) {
+    pub(crate) fn return_credit(&mut self, bytes: usize) {
         if !self.outbox.return_credit(bytes) {
             return;
         }
@@ -203,7 +203,7 @@ impl ClientSession {
 
     /// The memory that the buffer of deliveries takes.
     #[inline]
-    pub fn buffer_bytes(&self) -> usize {
+    pub(crate) fn buffer_bytes(&self) -> usize {
         self.deliveries.capacity() * size_of::<Delivery>()
     }
 

@@ -234,7 +234,7 @@ impl ClientSession {
 
     /// Whether each poll must call [`ClientSession::poll_rechecks`].
     #[inline]
-    pub fn has_rechecks(&self) -> bool {
+    pub(crate) fn has_rechecks(&self) -> bool {
         self.external.is_some() && self.is_open()
     }
 
@@ -243,7 +243,7 @@ impl ClientSession {
     ///
     /// # Errors
     /// The user has lost the virtual host, and the protocol must close the connection.
-    pub fn poll_rechecks<C: BorrowMut<SessionChannel>>(
+    pub(crate) fn poll_rechecks<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &Channels<C>,
         holds_reply: bool,

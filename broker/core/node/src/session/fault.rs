@@ -76,7 +76,7 @@ impl Fault {
 
     /// Logs an answer whose type does not match the question, which means a bug or a faulty peer,
     /// and returns 541 INTERNAL_ERROR.
-    pub fn unexpected_answer(answer: &Answer) -> Fault {
+    pub(crate) fn unexpected_answer(answer: &Answer) -> Fault {
         tracing::error!(
             ?answer,
             "a pending request got a reply of the wrong type; closing with 541 INTERNAL_ERROR. \

@@ -65,7 +65,7 @@ impl ClientSession {
     }
 
     /// The bindings from the exchange `source` to a destination.
-    pub fn bindings_between(
+    pub(crate) fn bindings_between(
         &mut self,
         source: &str,
         destination: &Destination,

@@ -102,7 +102,7 @@ pub use output::Output;
 pub use parts::Sessions;
 pub use principal::Principal;
 pub use refusals::{RefusalRun, RefusedClient, RefusedStep};
-pub use routes::RouteCache;
+pub(crate) use routes::RouteCache;
 pub use stored::Claim;
 pub use subscriptions::SubscriptionChanges;
 pub use write_progress::WriteProgress;
@@ -356,7 +356,7 @@ impl ClientSession {
     /// Rebuilds `tap` from the node's tracing settings. Also called when the handshake completes,
     /// because the connection has no name before that.
     #[cold]
-    pub fn refresh_tap(&mut self) {
+    pub(crate) fn refresh_tap(&mut self) {
         let tracing = self.base.tracing();
         self.tap_epoch = tracing.epoch();
         if let Some(name) = self.base.connections().name_of(self.id) {
@@ -497,7 +497,7 @@ impl ClientSession {
 
     /// Reserves memory for a large body that is arriving. Returns `None`, only if `may_wait`, while
     /// the reservations are used up; the outbox then wakes the protocol to try again.
-    pub fn reserve_body(&self, bytes: u64, may_wait: bool) -> Option<Reservation> {
+    pub(crate) fn reserve_body(&self, bytes: u64, may_wait: bool) -> Option<Reservation> {
         let waiter = may_wait.then_some(&self.outbox);
         let (incoming, base) = (&self.parts.incoming, &self.base);
         let reserve = |waiter| incoming.reserve_body(base, bytes, waiter);

@@ -14,7 +14,7 @@ use crate::{Base, InUse, Taken};
 
 /// What this node knows about the connection that owns an exclusive queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OwnerStatus {
+pub(crate) enum OwnerStatus {
     /// The queue stays: its owner is connected, or it has none.
     Connected,
     /// The queue has been deleted.
@@ -83,7 +83,7 @@ impl Peers {
     }
 
     /// Asks the other nodes for their connection and channel counts. The answer is `InUse`.
-    pub fn in_use_elsewhere_for(
+    pub(crate) fn in_use_elsewhere_for(
         &self,
         user: &str,
         vhost: &str,
@@ -102,7 +102,7 @@ impl Peers {
     ///
     /// In a cluster the delete of an exclusive queue lags behind the close of its connection, and
     /// the same client may already have reconnected.
-    pub fn exclusive_owner_status(&self, vhost: &str, queue: &str) -> OwnerStatus {
+    pub(crate) fn exclusive_owner_status(&self, vhost: &str, queue: &str) -> OwnerStatus {
         if self.mode.is_standalone() {
             return OwnerStatus::Connected;
         }
@@ -115,7 +115,11 @@ impl Peers {
     }
 
     /// Asks whether a connection, on any node, is still open. The answer is `Found`.
-    pub fn find_owner_for(&self, owner: OwnerId, reply: &Arc<PendingReply>) -> Option<Answer> {
+    pub(crate) fn find_owner_for(
+        &self,
+        owner: OwnerId,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
         let Some(cluster) = self.mode.member() else {
             return Some(Answer::Found(true));
         };
@@ -127,7 +131,7 @@ impl Peers {
     }
 
     /// Generates the token for a new reply consumer. In a cluster it contains the node's id.
-    pub fn new_reply_token(&self) -> String {
+    pub(crate) fn new_reply_token(&self) -> String {
         match self.mode.member() {
             Some(cluster) => crate::base::random::name(&format!("g{}.", cluster.rpc.id())),
             None => crate::base::random::name("g1"),
@@ -135,13 +139,13 @@ impl Peers {
     }
 
     /// The peer that hosts a token's consumer, or `None` if the token is local or names no node.
-    pub fn reply_home(&self, token: &str) -> Option<u64> {
+    pub(crate) fn reply_home(&self, token: &str) -> Option<u64> {
         let cluster = self.mode.member()?;
         home_of(token).filter(|home| *home != cluster.rpc.id())
     }
 
     /// Asks the peer `home` whether a reply consumer exists.
-    pub fn find_reply_for(
+    pub(crate) fn find_reply_for(
         &self,
         home: u64,
         token: &str,
@@ -161,7 +165,7 @@ impl Peers {
     }
 
     /// Sends a reply to its consumer on the peer `home`, which answers with the outcome.
-    pub fn deliver_reply_for(
+    pub(crate) fn deliver_reply_for(
         &self,
         home: u64,
         token: &str,

@@ -22,7 +22,7 @@ type Checked = (Route, Arc<DuplicateChecks>);
 /// Maps an exchange and a routing key to a route. A key is the length of the exchange name, the
 /// name, and the routing key.
 #[derive(Debug, Default)]
-pub struct RouteCache {
+pub(crate) struct RouteCache {
     version: u64,
     last_key: Vec<u8>,
     last: Option<Route>,

@@ -160,7 +160,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns an error if there is no majority or the definitions cannot be imported.
-    pub fn finish_cluster_start(&self, first: bool) -> Result<(), StartError> {
+    pub(crate) fn finish_cluster_start(&self, first: bool) -> Result<(), StartError> {
         if first && self.definitions.needs_default_content() {
             for command in self.definitions.default_content()? {
                 self.metadata

@@ -98,7 +98,7 @@ pub const SETTLES_HELD_BYTES: usize = 64 << 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How long a new leader waits for reachable nodes to reattach, in milliseconds. It does not wait
 /// for unreachable nodes. Independent of the failure-detection timeout.
-pub const REATTACH_TIMEOUT_MS: u64 = 2000;
+pub(crate) const REATTACH_TIMEOUT_MS: u64 = 2000;
 
 /// One period of leadership on this node: a Raft term and an era.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

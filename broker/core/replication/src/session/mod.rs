@@ -56,7 +56,7 @@ pub use crate::protocol::overloads::OUTCOME_UNKNOWN;
 use crate::protocol::overloads::key_generation;
 
 /// Limit on the bytes of deliveries in flight from the leader to one consumer.
-pub const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;
+pub(crate) const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;
 /// Messages that one thread sends before it hands over to another task. In a busy session the send
 /// queue never runs empty.
 const SENDS_MAX: u32 = 64;

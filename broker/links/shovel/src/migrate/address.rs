@@ -78,7 +78,7 @@ impl Address {
 
     /// Host, port and virtual host, if any. Migrating one virtual host covers neither users nor
     /// other virtual hosts, so its state must be kept apart.
-    pub fn place_of(&self, vhost: Option<&str>) -> String {
+    pub(crate) fn place_of(&self, vhost: Option<&str>) -> String {
         match vhost {
             Some(vhost) => format!("{}/{}", self.place(), quote(vhost)),
             None => self.place(),

@@ -88,7 +88,7 @@ impl Http {
     ///
     /// # Errors
     /// The broker cannot be reached, or refuses.
-    pub async fn post(&self, path: &str, body: &Value) -> Result<(), String> {
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> Result<(), String> {
         let body = serde_json::to_vec(body).map_err(|e| e.to_string())?;
         self.send(Method::POST, path, body.into()).await.map(|_| ())
     }
@@ -182,7 +182,7 @@ impl Http {
     ///
     /// # Errors
     /// The broker is unreachable or refuses the request.
-    pub async fn may_impersonate(&self) -> Result<bool, String> {
+    pub(crate) async fn may_impersonate(&self) -> Result<bool, String> {
         let who = self.get("/whoami").await?;
         let tags: Vec<&str> = match who.get("tags") {
             Some(Value::Array(tags)) => tags.iter().filter_map(Value::as_str).collect(),

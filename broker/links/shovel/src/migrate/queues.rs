@@ -48,17 +48,17 @@ pub struct Queue {
 
 impl Queue {
     /// Whether the queue has the waiting messages of a delayed exchange of Leveret.
-    pub fn is_delay_queue(&self) -> bool {
+    pub(crate) fn is_delay_queue(&self) -> bool {
         self.name.starts_with(DELAY_PREFIX)
     }
 
     /// Whether the queue belongs to a bridge.
-    pub fn is_of_bridge(&self) -> bool {
+    pub(crate) fn is_of_bridge(&self) -> bool {
         self.name.starts_with(OWN_PREFIX)
     }
 
     /// Whether a migration without the bridge is incomplete while this queue has messages.
-    pub fn must_be_empty(&self) -> bool {
+    pub(crate) fn must_be_empty(&self) -> bool {
         self.why_not.is_none() || self.is_of_bridge()
     }
 

@@ -119,7 +119,7 @@ impl State {
     ///
     /// # Errors
     /// The state file cannot be written.
-    pub fn save(&mut self) -> Result<(), String> {
+    pub(crate) fn save(&mut self) -> Result<(), String> {
         self.saved = Instant::now();
         let entries = self.queues.iter();
         let content = Content {
@@ -152,7 +152,7 @@ impl State {
     ///
     /// # Errors
     /// The state file could not be written.
-    pub fn check_writable(&self) -> Result<(), String> {
+    pub(crate) fn check_writable(&self) -> Result<(), String> {
         let mut beside = self.path.clone().into_os_string();
         beside.push(format!(".{}", std::process::id()));
         let tried = File::create_new(&beside).and_then(|_| std::fs::remove_file(&beside));
@@ -160,7 +160,7 @@ impl State {
     }
 
     /// Whether the definitions are imported.
-    pub fn definitions_done(&self) -> bool {
+    pub(crate) fn definitions_done(&self) -> bool {
         self.definitions
     }
 
@@ -168,13 +168,13 @@ impl State {
     ///
     /// # Errors
     /// The state file cannot be written.
-    pub fn set_definitions_done(&mut self) -> Result<(), String> {
+    pub(crate) fn set_definitions_done(&mut self) -> Result<(), String> {
         self.definitions = true;
         self.save()
     }
 
     /// The objects that a live migration created in a virtual host.
-    pub fn created(&self, vhost: &str) -> Created {
+    pub(crate) fn created(&self, vhost: &str) -> Created {
         self.created.get(vhost).cloned().unwrap_or_default()
     }
 
@@ -182,7 +182,7 @@ impl State {
     ///
     /// # Errors
     /// The state file cannot be written. The record is then unchanged.
-    pub fn set_created(&mut self, vhost: &str, created: &Created) -> Result<(), String> {
+    pub(crate) fn set_created(&mut self, vhost: &str, created: &Created) -> Result<(), String> {
         if self.created.get(vhost) == Some(created) {
             return Ok(());
         }
@@ -194,13 +194,13 @@ impl State {
     }
 
     /// Whether any run has consumed from a queue.
-    pub fn has_begun(&self, vhost: &str, name: &str) -> bool {
+    pub(crate) fn has_begun(&self, vhost: &str, name: &str) -> bool {
         self.queues
             .contains_key(&(vhost.to_owned(), name.to_owned()))
     }
 
     /// A queue that an earlier run was in the middle of.
-    pub fn open_queue(&self) -> Option<String> {
+    pub(crate) fn open_queue(&self) -> Option<String> {
         let found = self.queues.iter().find(|(_, (_, open))| *open)?;
         Some(format!("{}/{}", found.0.0, found.0.1))
     }

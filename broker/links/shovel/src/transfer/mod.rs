@@ -29,7 +29,7 @@ pub use self::plan::{Failure, Plan, Unroutable, Watch};
 use crate::definition::AckMode;
 
 /// The limit on unconfirmed messages.
-pub const UNCONFIRMED_MAX: usize = 65_536;
+pub(crate) const UNCONFIRMED_MAX: usize = 65_536;
 /// The pause between attempts at a message that the destination keeps refusing or returning.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes of unacknowledged messages from which no more are taken.
@@ -312,7 +312,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// Whether unroutable messages are due whose copies did not fit in memory. The owner gets them
     /// again by ending the transfer and starting another.
-    pub fn needs_redelivery(&self) -> bool {
+    pub(crate) fn needs_redelivery(&self) -> bool {
         self.in_flight.kept.unrouted.needs_redelivery
     }
 

@@ -41,7 +41,7 @@ pub const TABLE_SIZE_MAX: usize = 1 << 20;
 
 /// Most tables and arrays inside each other, the outermost table included.
 /// RabbitMQ has no limit but the size of a frame; no known client needs ten.
-pub const TABLE_DEPTH_MAX: usize = 128;
+pub(crate) const TABLE_DEPTH_MAX: usize = 128;
 
 /// A value of a field table or of an array.
 #[derive(Debug, Clone, Default)]

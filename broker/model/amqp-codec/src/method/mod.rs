@@ -39,7 +39,7 @@ pub enum Sender {
 
 impl Sender {
     /// Whether a server accepts the method from a client.
-    pub const fn is_client(self) -> bool {
+    pub(crate) const fn is_client(self) -> bool {
         matches!(self, Sender::Client | Sender::Both)
     }
 }

@@ -20,7 +20,7 @@ use crate::{Malformed, Value};
 
 /// The limit on a message's sections other than the body, in either protocol's encoding. It leaves
 /// room for the broker's headers in a 0-9-1 frame of the default size.
-pub const METADATA_BYTES_MAX: usize = 120 << 10;
+pub(crate) const METADATA_BYTES_MAX: usize = 120 << 10;
 /// The limit on the sections of a body.
 const BODY_SECTIONS_MAX: usize = 8192;
 /// The 0-9-1 type of a message whose body is encoded sections.

@@ -29,7 +29,7 @@ pub(crate) use restrictions::PATTERN_VALIDATOR;
 
 /// The definition of a configuration key.
 #[derive(Clone, Copy)]
-pub struct KeySpec {
+pub(crate) struct KeySpec {
     /// Its words; `$name` stands for any one word.
     pub name: &'static str,
     /// The default as it would be written; empty when nothing would be.
@@ -48,7 +48,7 @@ pub struct KeySpec {
 
 /// Whether a key does anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// It does what it says.
     Used,
     /// It is read, checked and logged, and changes nothing.
@@ -155,7 +155,7 @@ enum Match {
 
 /// The sections of the table, as (title, keys), in the order of the documentation. Within a section,
 /// settings take effect in the order of the table, whatever their order in the file.
-pub fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
+pub(crate) fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
     static ACCESS: LazyLock<Vec<KeySpec>> =
         LazyLock::new(|| [access::KEYS, restrictions::KEYS, &backends::TABLES.concat()].concat());
     static SERVICES: LazyLock<Vec<KeySpec>> = LazyLock::new(|| {

@@ -41,13 +41,13 @@ use super::{EntryBuf, EntryError, EntryReader, Op, u32_at, u64_at};
 use crate::{Location, QueueId, Seq, Stored};
 
 /// First byte of a batch.
-pub const KIND_BATCH: u8 = 1;
+pub(crate) const KIND_BATCH: u8 = 1;
 /// The version that this code writes.
-pub const BATCH_VERSION: u8 = 0x81;
+pub(crate) const BATCH_VERSION: u8 = 0x81;
 /// Bytes before the first part.
 pub const BATCH_HEADER: usize = 8;
 /// Bytes of a part before its entry.
-pub const PART_HEADER: usize = 32;
+pub(crate) const PART_HEADER: usize = 32;
 
 const WHAT_ENTRY: u8 = 0;
 const WHAT_FORGET: u8 = 1;

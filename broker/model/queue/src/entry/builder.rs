@@ -152,7 +152,7 @@ impl EntryBuilder {
     }
 
     /// Marks the entry as one that must be journaled.
-    pub fn set_durable(&mut self) {
+    pub(crate) fn set_durable(&mut self) {
         self.durable = true;
     }
 

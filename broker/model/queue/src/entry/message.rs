@@ -532,7 +532,7 @@ impl Message {
 
     /// Whether a few messages pin a large entry: judging by this message's size, under a quarter of
     /// the entry is still in use.
-    pub fn pins_entry(&self) -> bool {
+    pub(crate) fn pins_entry(&self) -> bool {
         let users = Arc::strong_count(&self.entry);
         self.entry.memory_bytes() > 4096
             && users.saturating_mul(self.encoded_len() * 4) < self.entry.memory_bytes()

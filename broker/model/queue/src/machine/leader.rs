@@ -416,7 +416,7 @@ impl Machine {
     }
 
     /// Rewrites about `bytes_max` bytes of paged messages whose locations `leaves` selects.
-    pub fn page_anew(
+    pub(crate) fn page_anew(
         &mut self,
         leaves: &dyn Fn(Location) -> bool,
         bytes_max: usize,

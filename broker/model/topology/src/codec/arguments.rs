@@ -48,7 +48,7 @@ impl Given {
     }
 
     /// Undoes [`Given::add_to`].
-    pub fn remove_from(arguments: &mut Arguments) {
+    pub(crate) fn remove_from(arguments: &mut Arguments) {
         *arguments = arguments.without(GIVEN);
     }
 }

@@ -28,7 +28,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::command::{ChangeNode, Command, DelayChoices, QueueChoices};
 
 /// The version of the encoding that this build writes, and the newest that it reads.
-pub const COMMAND_VERSION: u32 = 1;
+pub(crate) const COMMAND_VERSION: u32 = 1;
 
 /// [`Command::NoOp`] is written as the join of this node, which no cluster has.
 pub(crate) const NO_NODE: ChangeNode = ChangeNode { node: 0 };

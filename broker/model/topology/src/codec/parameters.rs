@@ -205,7 +205,7 @@ impl Command {
     }
 
     /// Whether the command changes the group table, or is a malformed attempt to.
-    pub fn is_placement_change(&self) -> bool {
+    pub(crate) fn is_placement_change(&self) -> bool {
         matches!(self, Command::ChangePlacement(_))
             || matches!(self, Command::SetGlobalParameter(set) if set.name == PLACEMENT)
     }

@@ -16,7 +16,7 @@ pub const HOLD_POLICY: &str = "internal_restore";
 const PAUSE_POLICY: &str = "internal_restore_end";
 
 /// Whether an operator policy with this name belongs to a restore.
-pub fn is_restore_policy(name: &str) -> bool {
+pub(crate) fn is_restore_policy(name: &str) -> bool {
     name == HOLD_POLICY || name == PAUSE_POLICY
 }
 

@@ -118,7 +118,7 @@ impl ImportStep {
     }
 
     /// Whether the step sets a policy to its current value.
-    pub fn repeats_policy(&self, topology: &Topology) -> bool {
+    pub(crate) fn repeats_policy(&self, topology: &Topology) -> bool {
         let Command::SetPolicy(set) = &self.command else {
             return false;
         };

@@ -15,7 +15,8 @@ pub use import::{DefinitionsError, ImportOptions, ImportPlan, ImportStep};
 pub use json::{
     arguments as arguments_from_json, exported as table_from_json, object as arguments_to_json,
 };
-pub use secrets::{OMITTED_FIELD, hide_exported, hide_passwords, keep_passwords, loses_password};
+pub(crate) use secrets::hide_exported;
+pub use secrets::{OMITTED_FIELD, hide_passwords, keep_passwords, loses_password};
 
 /// The field of an exported policy that has its [`crate::Policy::kept_for`].
 const KEPT_FOR_FIELD: &str = "kept_for";

@@ -44,7 +44,7 @@ pub const OMITTED_FIELD: &str = "omitted_passwords";
 
 /// Removes the URI passwords from the parameters of exported definitions, and says so if it has
 /// found any.
-pub fn hide_exported(definitions: &mut Value) {
+pub(crate) fn hide_exported(definitions: &mut Value) {
     for section in ["parameters", "global_parameters"] {
         if let Some(parameters) = definitions
             .get_mut(section)

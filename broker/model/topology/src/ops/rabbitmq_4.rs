@@ -6,7 +6,7 @@ use crate::setting;
 
 impl QueueInfo {
     /// Whether this is a quorum queue with RabbitMQ 4's priorities, delivery limit and order.
-    pub fn is_rabbitmq_4(&self) -> bool {
+    pub(crate) fn is_rabbitmq_4(&self) -> bool {
         self.marks.is_rabbitmq_4
     }
 }

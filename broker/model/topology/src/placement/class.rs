@@ -20,7 +20,7 @@ pub struct ReplicaClass {
 impl ReplicaClass {
     /// The class of `count` replicas on any nodes. Two becomes three, because a Raft group of two
     /// survives no failure.
-    pub fn of_count(count: u64) -> ReplicaClass {
+    pub(crate) fn of_count(count: u64) -> ReplicaClass {
         ReplicaClass {
             count: match count {
                 0 => 1,
@@ -32,7 +32,7 @@ impl ReplicaClass {
     }
 
     /// The class of a replica on each of the named nodes; `None` if there is no name.
-    pub fn of_nodes(names: impl IntoIterator<Item = Name>) -> Option<ReplicaClass> {
+    pub(crate) fn of_nodes(names: impl IntoIterator<Item = Name>) -> Option<ReplicaClass> {
         let mut nodes: Vec<Name> = names.into_iter().collect();
         nodes.sort_unstable();
         nodes.dedup();

@@ -12,7 +12,7 @@ impl Topology {
     ///
     /// # Errors
     /// Names the drained nodes of the first group that does not.
-    pub fn check_drained_groups(
+    pub(crate) fn check_drained_groups(
         &self,
         node: u64,
         is_up: impl Fn(&NodeInfo) -> bool,

@@ -219,7 +219,7 @@ impl Setting {
     }
 
     /// The row of a queue argument.
-    pub fn of_argument(name: &[u8]) -> Option<&'static Setting> {
+    pub(crate) fn of_argument(name: &[u8]) -> Option<&'static Setting> {
         Setting::arguments().find(|row| row.argument.as_bytes() == name)
     }
 

@@ -20,7 +20,7 @@ use crate::args::Invocation;
 use crate::protocol::{Failure, REPLY_BYTES_MAX, Reply, Request, exit};
 
 /// The environment variable with the default for `--uri`.
-pub const URI_VARIABLE: &str = "LEVERET_CTL_URI";
+pub(crate) const URI_VARIABLE: &str = "LEVERET_CTL_URI";
 /// The environment variable with the password.
 const PASSWORD_VARIABLE: &str = "LEVERET_CTL_PASSWORD";
 /// The environment variable with the default for `--cacert`.

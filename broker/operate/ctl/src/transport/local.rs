@@ -13,7 +13,7 @@ use crate::protocol::{Failure, Reply, Request, SOCKET_NAME, exit};
 use crate::tools::Tool;
 
 /// The environment variable that names the socket.
-pub const SOCKET_VARIABLE: &str = "LEVERET_CTL_SOCKET";
+pub(crate) const SOCKET_VARIABLE: &str = "LEVERET_CTL_SOCKET";
 /// The environment variable that names the data directory.
 pub const DATA_VARIABLE: &str = "LEVERET_DATA_DIR";
 /// The data directory of a packaged installation.

@@ -17,8 +17,9 @@ use crate::tools::Tool;
 use http::HttpTarget;
 use local::LocalTarget;
 
-pub use http::URI_VARIABLE;
-pub use local::{DATA_VARIABLE, SOCKET_VARIABLE};
+pub(crate) use http::URI_VARIABLE;
+pub use local::DATA_VARIABLE;
+pub(crate) use local::SOCKET_VARIABLE;
 pub use socket::short_socket_path;
 
 /// Whether the command line locates the node. The environment is then ignored.

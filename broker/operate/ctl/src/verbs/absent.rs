@@ -150,7 +150,7 @@ const NO_ENCRYPTION: &str =
 
 /// Explains why `tool` lacks a command that its RabbitMQ namesake has. `leveret ctl` covers every
 /// tool.
-pub fn reason(tool: Tool, name: &str) -> Option<&'static str> {
+pub(crate) fn reason(tool: Tool, name: &str) -> Option<&'static str> {
     let applies = |of: &[Tool]| of.contains(&tool) || tool == Tool::Leveret;
     let found = ABSENT
         .iter()

@@ -30,7 +30,7 @@ impl Verb {
     }
 
     /// Whether `args` arguments omit only the password, which is then read from standard input.
-    pub fn takes_password(&self, args: usize) -> bool {
+    pub(crate) fn takes_password(&self, args: usize) -> bool {
         self.is_secret() && args + 1 == self.args_max
     }
 }
@@ -46,7 +46,7 @@ pub fn find(name: &str) -> Option<&'static Verb> {
 }
 
 /// Suggests the command closest to a mistyped `name`, among those that `has` accepts.
-pub fn nearest(name: &str, has: impl Fn(&str) -> bool) -> Option<&'static str> {
+pub(crate) fn nearest(name: &str, has: impl Fn(&str) -> bool) -> Option<&'static str> {
     closest(name, all().map(|verb| verb.name).filter(|name| has(name)))
 }
 

@@ -23,12 +23,12 @@ pub fn removed_features() -> Vec<Value> {
 }
 
 /// Lists [`removed_features`].
-pub fn deprecated_features(call: &Call) -> Result {
+pub(crate) fn deprecated_features(call: &Call) -> Result {
     call.list(removed_features(), &["name"])
 }
 
 /// Always replies 404.
-pub fn missing(_: &Call) -> Result {
+pub(crate) fn missing(_: &Call) -> Result {
     Err(Failure::missing())
 }
 
@@ -42,16 +42,16 @@ fn top(call: &Call, what: &str) -> Result {
     call.one(out)
 }
 
-pub fn processes(call: &Call) -> Result {
+pub(crate) fn processes(call: &Call) -> Result {
     top(call, "processes")
 }
 
-pub fn tables(call: &Call) -> Result {
+pub(crate) fn tables(call: &Call) -> Result {
     top(call, "ets_tables")
 }
 
 /// The memory use of ETS tables, of which Leveret has none.
-pub fn memory_of_tables(call: &Call) -> Result {
+pub(crate) fn memory_of_tables(call: &Call) -> Result {
     let none = match find_node(call)?.running {
         true => "no_tables",
         false => "not_available",

@@ -64,7 +64,7 @@ pub fn local_alarms(call: &Call) -> Result {
 }
 
 /// Names no queue, because every user may ask.
-pub fn damage(call: &Call) -> Result {
+pub(crate) fn damage(call: &Call) -> Result {
     let mut reports = call.api.cluster.damage(crate::subjects::Reach::Everywhere);
     reports.retain(|report| !report.is_healthy());
     let nodes = reports.iter().map(|report| {
@@ -180,7 +180,7 @@ pub fn probe(path: &str) -> Option<fn(&Api) -> Result> {
     Some(check)
 }
 
-pub fn connection_limit(call: &Call) -> Result {
+pub(crate) fn connection_limit(call: &Call) -> Result {
     has_room(&call.api, &this(call))
 }
 
@@ -207,7 +207,7 @@ pub fn queue_at_risk(queue: &leveret_topology::QueueInfo) -> Value {
 }
 
 /// Names only the queues of the caller's virtual hosts, because every user may ask.
-pub fn quorum_critical(call: &Call) -> Result {
+pub(crate) fn quorum_critical(call: &Call) -> Result {
     const LISTED_QUEUES_MAX: usize = 100;
     if call.api.cluster.member_names().len() <= 1 {
         let body = json!({"status": "ok", "reason": "single node cluster"});
@@ -230,7 +230,7 @@ pub fn quorum_critical(call: &Call) -> Result {
     )
 }
 
-pub fn in_service(call: &Call) -> Result {
+pub(crate) fn in_service(call: &Call) -> Result {
     is_in_service(&this(call))
 }
 
@@ -248,7 +248,7 @@ fn is_in_service(node: &NodeReport) -> Result {
 }
 
 /// Checks that the node is in service, listening, and below its connection limit.
-pub fn ready(call: &Call) -> Result {
+pub(crate) fn ready(call: &Call) -> Result {
     is_ready(&call.api)
 }
 
@@ -270,7 +270,7 @@ fn is_ready(api: &Api) -> Result {
     }
 }
 
-pub fn cluster_size(call: &Call) -> Result {
+pub(crate) fn cluster_size(call: &Call) -> Result {
     has_target_size(&call.api, true)
 }
 
@@ -308,7 +308,7 @@ pub fn metadata(_: &Call) -> Result {
     ok()
 }
 
-pub fn metadata_with_data(call: &Call) -> Result {
+pub(crate) fn metadata_with_data(call: &Call) -> Result {
     if call.topology().vhosts().next().is_none() {
         return failed("the metadata is not there yet", Value::Null);
     }
@@ -316,7 +316,7 @@ pub fn metadata_with_data(call: &Call) -> Result {
 }
 
 /// Checks that queues have leaders: those that match the path's pattern, or all.
-pub fn leaders(call: &Call) -> Result {
+pub(crate) fn leaders(call: &Call) -> Result {
     let mut queues: Vec<_> = {
         let topology = call.topology();
         let vhosts = call.visible(&topology)?;
@@ -348,7 +348,7 @@ pub fn leaders(call: &Call) -> Result {
 }
 
 /// The legacy health check: the node responds and has no alarms.
-pub fn node(call: &Call) -> Result {
+pub(crate) fn node(call: &Call) -> Result {
     let nodes = call.api.cluster.nodes();
     let name = call.optional("node").unwrap_or(call.api.node.name());
     let node = nodes.iter().find(|node| node.name == name);
@@ -370,7 +370,7 @@ pub fn node(call: &Call) -> Result {
 
 const QUEUE: &str = "aliveness-test";
 
-pub fn aliveness(call: &Call) -> Result {
+pub(crate) fn aliveness(call: &Call) -> Result {
     if call.topology().vhost(call.vhost()).is_none() {
         return Err(Failure::missing());
     }

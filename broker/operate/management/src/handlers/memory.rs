@@ -138,7 +138,7 @@ pub fn memory(call: &Call) -> Result {
 }
 
 /// A node's memory breakdown in percent.
-pub fn relative_memory(call: &Call) -> Result {
+pub(crate) fn relative_memory(call: &Call) -> Result {
     let Some(used) = Memory::of(call)? else {
         return call.one(json!({"memory": UNKNOWN}));
     };

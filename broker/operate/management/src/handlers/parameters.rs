@@ -59,7 +59,7 @@ pub fn get(call: &Call) -> Result {
     call.one(find(call)?)
 }
 
-pub fn put(call: &Call) -> Result {
+pub(crate) fn put(call: &Call) -> Result {
     let exists = find(call).is_ok();
     let vhost = Name::from(call.vhost());
     call.parent_vhost()?;
@@ -119,13 +119,13 @@ pub fn list_global(call: &Call) -> Result {
     call.list(items.collect(), &["name"])
 }
 
-pub fn get_global(call: &Call) -> Result {
+pub(crate) fn get_global(call: &Call) -> Result {
     let name = call.param("name");
     let value = global(call).remove(name).ok_or_else(Failure::missing)?;
     call.one(json!({"name": name, "value": value}))
 }
 
-pub fn put_global(call: &Call) -> Result {
+pub(crate) fn put_global(call: &Call) -> Result {
     let name = call.param("name");
     let body = call.json()?;
     let [value] = json::fields(&body, ["value"])?;
@@ -135,7 +135,7 @@ pub fn put_global(call: &Call) -> Result {
     Ok(Reply::Put { made })
 }
 
-pub fn delete_global(call: &Call) -> Result {
+pub(crate) fn delete_global(call: &Call) -> Result {
     let name = call.param("name");
     if call.topology().global_parameter(name).is_none() {
         return Err(Failure::missing());

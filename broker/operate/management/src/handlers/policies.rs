@@ -126,7 +126,7 @@ pub fn list(call: &Call) -> Result {
     list_of(call, false)
 }
 
-pub fn list_operator(call: &Call) -> Result {
+pub(crate) fn list_operator(call: &Call) -> Result {
     list_of(call, true)
 }
 
@@ -134,15 +134,15 @@ pub fn get(call: &Call) -> Result {
     call.one(find(call, false)?)
 }
 
-pub fn get_operator(call: &Call) -> Result {
+pub(crate) fn get_operator(call: &Call) -> Result {
     call.one(find(call, true)?)
 }
 
-pub fn put(call: &Call) -> Result {
+pub(crate) fn put(call: &Call) -> Result {
     put_of(call, false)
 }
 
-pub fn put_operator(call: &Call) -> Result {
+pub(crate) fn put_operator(call: &Call) -> Result {
     put_of(call, true)
 }
 
@@ -150,6 +150,6 @@ pub fn delete(call: &Call) -> Result {
     delete_of(call, false)
 }
 
-pub fn delete_operator(call: &Call) -> Result {
+pub(crate) fn delete_operator(call: &Call) -> Result {
     delete_of(call, true)
 }

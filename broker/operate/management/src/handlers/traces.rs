@@ -83,7 +83,7 @@ fn login(body: &Map<String, Value>) -> Result<Option<(String, String)>> {
 }
 
 /// Starts a trace on the node in the path, or else on this node.
-pub fn put(call: &Call) -> Result {
+pub(crate) fn put(call: &Call) -> Result {
     let node = nodes(call)?.swap_remove(0);
     if call.topology().vhost(call.vhost()).is_none() {
         return Err(Failure::missing());
@@ -132,7 +132,7 @@ pub fn delete(call: &Call) -> Result {
     by_first(call, stop)
 }
 
-pub fn files(call: &Call) -> Result {
+pub(crate) fn files(call: &Call) -> Result {
     call.one(Value::Array(joined(answers(call, || TraceRequest::Files)?)))
 }
 
@@ -154,7 +154,7 @@ pub fn file(call: &Call) -> Result {
     Err(Failure::missing())
 }
 
-pub fn delete_file(call: &Call) -> Result {
+pub(crate) fn delete_file(call: &Call) -> Result {
     let name = call.param("name");
     by_first(call, || TraceRequest::Delete(name.to_owned()))
 }

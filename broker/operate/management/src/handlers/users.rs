@@ -23,7 +23,7 @@ pub fn list(call: &Call) -> Result {
     call.list(users, &["name"])
 }
 
-pub fn list_without_permissions(call: &Call) -> Result {
+pub(crate) fn list_without_permissions(call: &Call) -> Result {
     let topology = call.topology();
     let enters_any = |user: &User| {
         let mut all = topology.vhosts().flat_map(|vhost| vhost.permissions());
@@ -41,7 +41,7 @@ pub fn get(call: &Call) -> Result {
 }
 
 /// Parses user or virtual host tags from a list or a comma-separated string.
-pub fn tags(value: &Value) -> Result<Vec<&str>> {
+pub(crate) fn tags(value: &Value) -> Result<Vec<&str>> {
     let tags: Option<Vec<&str>> = match value {
         Value::String(text) => Some(text.split(',').take(TAGS_MAX + 1).collect()),
         Value::Array(items) => items.iter().map(Value::as_str).collect(),
@@ -160,7 +160,7 @@ fn permissions<'a>(call: &Call, body: &'a Map<String, Value>) -> Result<Vec<[&'a
 
 /// Creates or changes a user. An existing user gets the body's `permissions` too, so that a retry
 /// completes a request that failed after its first command.
-pub fn put(call: &Call) -> Result {
+pub(crate) fn put(call: &Call) -> Result {
     let name = call.param("user");
     if is_protected(call, name) {
         return Err(Failure::bad_request(
@@ -196,7 +196,7 @@ pub fn delete(call: &Call) -> Result {
 }
 
 /// Skips protected users, and stops at the first name that is not a user.
-pub fn bulk_delete(call: &Call) -> Result {
+pub(crate) fn bulk_delete(call: &Call) -> Result {
     let body = call.json()?;
     let [names] = json::fields(&body, ["users"])?;
     let names = names
@@ -217,7 +217,7 @@ pub fn bulk_delete(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-pub fn hash_password(call: &Call) -> Result {
+pub(crate) fn hash_password(call: &Call) -> Result {
     let (password, salt) = (call.param("password"), call.api.metadata.salt());
     let hash = PasswordHash::new(password, salt, configured_hashing(call));
     Ok(Reply::Json(json!({"ok": hash.to_base64()})))

@@ -168,7 +168,7 @@ pub fn get(call: &Call) -> Result {
     call.one(Value::Object(item))
 }
 
-pub fn put(call: &Call) -> Result {
+pub(crate) fn put(call: &Call) -> Result {
     let body = call.json()?;
     let given = |name| body.get(name).filter(|value| !value.is_null());
     let queue_type = given("default_queue_type").or_else(|| given("defaultqueuetype"));
@@ -199,7 +199,7 @@ pub fn protect(call: &Call) -> Result {
     set_protection(call, true)
 }
 
-pub fn unprotect(call: &Call) -> Result {
+pub(crate) fn unprotect(call: &Call) -> Result {
     set_protection(call, false)
 }
 

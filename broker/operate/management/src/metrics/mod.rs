@@ -57,7 +57,7 @@ pub enum Scope {
 }
 
 /// Path suffixes and their scopes.
-pub const SCOPES: &[(&str, Scope)] = &[
+pub(crate) const SCOPES: &[(&str, Scope)] = &[
     ("", Scope::Aggregated),
     ("/per-object", Scope::PerObject),
     ("/detailed", Scope::Detailed),

@@ -81,7 +81,12 @@ impl<B: Backend> Operations<B> {
     }
 
     /// Creates a user, or replaces its password and tags. Returns whether the user is new.
-    pub fn put_user(&self, name: &str, password: PasswordHash, tags: &[&str]) -> Result<bool> {
+    pub(crate) fn put_user(
+        &self,
+        name: &str,
+        password: PasswordHash,
+        tags: &[&str],
+    ) -> Result<bool> {
         let is_new = self.user(name).is_err();
         let put = put(name, Some(password), Some(tags));
         self.0.commit(Command::PutUser(put))?;

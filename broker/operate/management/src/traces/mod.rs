@@ -373,7 +373,7 @@ fn read(api: &Api, file: &str, from: u64) -> Option<String> {
 }
 
 /// Decodes the reply to [`TraceRequest::Read`].
-pub fn piece(answer: &Value) -> Option<Vec<u8>> {
+pub(crate) fn piece(answer: &Value) -> Option<Vec<u8>> {
     STANDARD.decode(answer.as_str()?).ok()
 }
 

@@ -39,7 +39,7 @@ impl Channel {
 
     /// Removes a consumer that the broker has cancelled, and sends basic.cancel if the client
     /// accepts it (RabbitMQ extension).
-    pub fn cancel_by_broker(&mut self, core: &mut Core, index: u32) {
+    pub(crate) fn cancel_by_broker(&mut self, core: &mut Core, index: u32) {
         if let Some(tag) = self.state.cancel_by_broker(&core.client, index)
             && core.client.principal().cancel_notify
         {

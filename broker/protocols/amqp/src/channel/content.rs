@@ -26,7 +26,7 @@ pub struct Incoming {
 }
 
 /// The error text for a content frame without a preceding basic.publish.
-pub const METHOD_EXPECTED: &str = "expected method frame, got non method frame instead";
+pub(crate) const METHOD_EXPECTED: &str = "expected method frame, got non method frame instead";
 
 /// Maximum memory reserved for a body before its bytes arrive, so that announcing a large size
 /// costs little.
@@ -34,7 +34,7 @@ const BODY_RESERVE_MAX: usize = 1 << 20;
 
 impl Channel {
     /// Starts a basic.publish whose content frames have yet to arrive.
-    pub fn begin_content(&mut self, publish: &BasicPublishRef<'_>) {
+    pub(crate) fn begin_content(&mut self, publish: &BasicPublishRef<'_>) {
         self.incoming = Some(Box::new(Incoming {
             exchange: publish.exchange.into(),
             routing_key: publish.routing_key.into(),
@@ -48,7 +48,7 @@ impl Channel {
     }
 
     /// Whether a content frame is expected next.
-    pub fn expects_content(&self) -> bool {
+    pub(crate) fn expects_content(&self) -> bool {
         self.incoming.is_some()
     }
 
@@ -75,7 +75,7 @@ impl Channel {
     }
 
     /// The error text for a frame other than the expected one.
-    pub fn unexpected_text(&self) -> &'static str {
+    pub(crate) fn unexpected_text(&self) -> &'static str {
         match self.incoming.as_ref().map(|i| i.size) {
             None => METHOD_EXPECTED,
             Some(None) => {
@@ -89,7 +89,11 @@ impl Channel {
     ///
     /// # Errors
     /// The frame is unexpected, or the message is too large or malformed.
-    pub fn content_frame(&mut self, core: &mut Core, frame: &FrameRef<'_>) -> Result<(), Fault> {
+    pub(crate) fn content_frame(
+        &mut self,
+        core: &mut Core,
+        frame: &FrameRef<'_>,
+    ) -> Result<(), Fault> {
         let unexpected = Fault::hard(ReplyCode::UnexpectedFrame, self.unexpected_text());
         let Some(incoming) = &mut self.incoming else {
             return Err(unexpected);
@@ -160,7 +164,7 @@ impl Channel {
     }
 
     /// Checks the class id and the body size of a content header.
-    pub fn check_header(core: &Core, header: &ContentHeaderRef<'_>) -> Result<(), Fault> {
+    pub(crate) fn check_header(core: &Core, header: &ContentHeaderRef<'_>) -> Result<(), Fault> {
         Self::check_class(header)?;
         core.client.check_body_size(header.body_size)
     }

@@ -21,7 +21,7 @@ use leveret_storage::Location;
 use crate::connection::Core;
 use content::Incoming;
 
-pub use content::METHOD_EXPECTED;
+pub(crate) use content::METHOD_EXPECTED;
 
 /// One channel of a connection.
 #[derive(Debug)]
@@ -58,22 +58,22 @@ impl Channel {
     }
 
     /// Distinguishes this channel from earlier and later channels with the same number.
-    pub fn generation(&self) -> u32 {
+    pub(crate) fn generation(&self) -> u32 {
         self.state.generation()
     }
 
     /// Whether the broker has closed the channel and waits for close-ok.
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.state.is_closing()
     }
 
     /// Marks the channel as closed by the client.
-    pub fn set_released(&mut self) {
+    pub(crate) fn set_released(&mut self) {
         self.released = true;
     }
 
     /// Whether the client has closed the channel, which frees its number.
-    pub fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         self.released
     }
 
@@ -88,7 +88,7 @@ impl Channel {
     }
 
     /// Marks the channel as closed by the broker.
-    pub fn set_closing(&mut self) {
+    pub(crate) fn set_closing(&mut self) {
         self.state.set_closing();
         self.incoming = None;
     }

@@ -74,7 +74,12 @@ impl Core {
 
     /// Appends a method frame to the output once the journal record at `at` is durable. Until then
     /// the connection processes no input.
-    pub fn send_durably(&mut self, channel: u16, method: Option<Method>, at: Option<Location>) {
+    pub(crate) fn send_durably(
+        &mut self,
+        channel: u16,
+        method: Option<Method>,
+        at: Option<Location>,
+    ) {
         let waits = at.filter(|at| !self.client.is_durable(*at));
         match (waits, method) {
             (None, None) => {}

@@ -149,7 +149,7 @@ impl Connection {
     }
 
     /// The connection's name in log lines.
-    pub fn log_name(&self) -> String {
+    pub(crate) fn log_name(&self) -> String {
         self.core.client.log_name()
     }
 

@@ -154,7 +154,7 @@ impl Alarms {
     }
 
     /// Sets another node's alarms. Returns whether they changed.
-    pub fn set_peer(&self, node: u64, memory: bool, disk: bool) -> bool {
+    pub(crate) fn set_peer(&self, node: u64, memory: bool, disk: bool) -> bool {
         let mut others = self.others.lock();
         let before = match memory || disk {
             true => others.insert(node, (memory, disk)),
@@ -179,7 +179,7 @@ impl Alarms {
     }
 
     /// Sets whether this node is cut off from the cluster's majority. Returns whether that changed.
-    pub fn set_minority(&self, minority: bool) -> bool {
+    pub(crate) fn set_minority(&self, minority: bool) -> bool {
         self.minority.swap(minority, Ordering::AcqRel) != minority
     }
 
@@ -213,7 +213,7 @@ impl Alarms {
     }
 
     /// The reason for `connection.blocked` in RabbitMQ's words, or `None` if publishers may go on.
-    pub fn reason(&self) -> Option<String> {
+    pub(crate) fn reason(&self) -> Option<String> {
         self.describe(!self.is_contained())
     }
 
@@ -241,7 +241,7 @@ impl Alarms {
 
 /// Whether `writers` include a majority of each set of voters. There are two sets during a
 /// membership change.
-pub fn is_majority(voter_sets: &[BTreeSet<u64>], writers: &BTreeSet<u64>) -> bool {
+pub(crate) fn is_majority(voter_sets: &[BTreeSet<u64>], writers: &BTreeSet<u64>) -> bool {
     let has = |voters: &BTreeSet<u64>| voters.intersection(writers).count() * 2 > voters.len();
     !voter_sets.is_empty() && voter_sets.iter().all(has)
 }

@@ -131,7 +131,7 @@ impl QueueTime {
     }
 
     /// Converts a wall time to queue time.
-    pub fn at_wall(&self, wall_ms: u64) -> u64 {
+    pub(crate) fn at_wall(&self, wall_ms: u64) -> u64 {
         wall_ms.saturating_add_signed(self.wall_offset_ms().saturating_neg())
     }
 

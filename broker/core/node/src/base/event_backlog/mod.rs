@@ -149,7 +149,7 @@ impl Events {
 
     /// Runs `work`, and names an AMQP user in the events of the commands that it proposes.
     #[inline]
-    pub fn on_behalf_of<R>(&self, user: &str, work: impl FnOnce() -> R) -> R {
+    pub(crate) fn on_behalf_of<R>(&self, user: &str, work: impl FnOnce() -> R) -> R {
         match self.is_on() {
             true => leveret_audit::act_as(Origin::new(Via::Amqp, user, ""), work),
             false => work(),

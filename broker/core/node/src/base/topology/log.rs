@@ -32,7 +32,7 @@ impl Metadata {
     }
 
     /// Journals the restart marker, at which replay drops all transient objects.
-    pub fn log_restart(&mut self) -> Result<Location, Refusal> {
+    pub(crate) fn log_restart(&mut self) -> Result<Location, Refusal> {
         self.log
             .append(Bytes::from_static(&[RESTARTED]), true)
             .map_err(internal_error)

@@ -236,7 +236,7 @@ impl Traffic {
     }
 
     /// Takes a snapshot, with the byte samples that fall into `window`.
-    pub fn snapshot(&self, now_ms: u64, window: Option<Window>) -> TrafficSnapshot {
+    pub(crate) fn snapshot(&self, now_ms: u64, window: Option<Window>) -> TrafficSnapshot {
         let [received, sent] = self.bytes();
         let series = self.series.lock();
         TrafficSnapshot {
@@ -298,7 +298,7 @@ impl Connections {
     }
 
     /// This node's connection and channel counts for a user and a virtual host.
-    pub fn in_use(&self, user: &str, vhost: &str) -> InUse {
+    pub(crate) fn in_use(&self, user: &str, vhost: &str) -> InUse {
         self.tally.lock().of(user, vhost)
     }
 
@@ -308,7 +308,7 @@ impl Connections {
     }
 
     /// Updates a connection's number of open channels.
-    pub fn set_channels(&self, info: &ConnectionInfo, open: usize) {
+    pub(crate) fn set_channels(&self, info: &ConnectionInfo, open: usize) {
         let before = info.channels.swap(open, Ordering::Relaxed);
         let change = open as i64 - before as i64;
         let mut tally = self.tally.lock();
@@ -564,7 +564,7 @@ impl Connections {
     }
 
     /// Sends an event to every connection.
-    pub fn broadcast(&self, mut event: impl FnMut() -> Event) {
+    pub(crate) fn broadcast(&self, mut event: impl FnMut() -> Event) {
         for connection in self.list() {
             connection.outbox.push(event());
         }

@@ -398,7 +398,7 @@ impl Flow {
 
     /// Counts the confirms of the oldest `count` unconfirmed publishes: acks if `confirmed`,
     /// otherwise nacks.
-    pub fn answered(&mut self, count: u64, confirmed: bool) -> bool {
+    pub(crate) fn answered(&mut self, count: u64, confirmed: bool) -> bool {
         self.end_publishes();
         self.stats.confirm += if confirmed { count } else { 0 };
         let mut left = count;
@@ -421,7 +421,7 @@ impl Flow {
     }
 
     /// Counts the last publish as unroutable.
-    pub fn unroutable(&mut self, returned: bool) -> bool {
+    pub(crate) fn unroutable(&mut self, returned: bool) -> bool {
         if let Some(last) = &self.publishes {
             last.exchange.add_unroutable(returned);
             if let Some(tracked) = &last.tracked {
@@ -487,7 +487,7 @@ impl Flow {
     }
 
     /// Counts a basic.get that returned a message.
-    pub fn got(&mut self, queue: &Arc<QueueInfo>, no_ack: bool, redelivered: bool) -> bool {
+    pub(crate) fn got(&mut self, queue: &Arc<QueueInfo>, no_ack: bool, redelivered: bool) -> bool {
         let one = MessageStats {
             deliver_get: 1,
             get: u64::from(!no_ack),
@@ -499,7 +499,7 @@ impl Flow {
     }
 
     /// Counts a basic.get on an empty queue.
-    pub fn got_nothing(&mut self, queue: &Arc<QueueInfo>) -> bool {
+    pub(crate) fn got_nothing(&mut self, queue: &Arc<QueueInfo>) -> bool {
         let one = MessageStats {
             get_empty: 1,
             ..MessageStats::default()
@@ -524,7 +524,7 @@ impl Flow {
 
     /// Counts an acknowledgement.
     #[inline]
-    pub fn acked(&mut self, queue: QueueId) -> bool {
+    pub(crate) fn acked(&mut self, queue: QueueId) -> bool {
         match &mut self.deliveries {
             Some(last) if last.queue == queue => last.acked += 1,
             _ => self.acked_of_another(queue),
@@ -570,7 +570,7 @@ impl Flow {
     }
 
     /// Drops the statistics of a deleted queue, which frees an entry for another queue.
-    pub fn forget_queue(&mut self, queue: QueueId) {
+    pub(crate) fn forget_queue(&mut self, queue: QueueId) {
         if self
             .deliveries
             .as_ref()

@@ -51,7 +51,7 @@ impl ExchangeFlow {
     }
 
     /// Whether the exchange was deleted. A redeclared exchange gets new counters.
-    pub fn is_gone(&self) -> bool {
+    pub(crate) fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Relaxed)
     }
 
@@ -80,7 +80,7 @@ impl ExchangeFlow {
     }
 
     /// Counts `count` messages that were routed to all of `queues`.
-    pub fn add_several(&self, count: u64, queues: &[Arc<QueueInfo>]) {
+    pub(crate) fn add_several(&self, count: u64, queues: &[Arc<QueueInfo>]) {
         let out = count.saturating_mul(queues.len() as u64);
         self.outgoing.fetch_add(out, Ordering::Relaxed);
         if queues.len() <= ROUTE_MAX {

@@ -14,7 +14,7 @@ use crate::membership::formation::{Formation, JoinError};
 
 /// The result of [`Formation::prepare_join`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Prepared {
+pub(crate) enum Prepared {
     /// The node may join this member's cluster. Disconnect the clients, then call
     /// [`Formation::begin_join`].
     Member(NodeAddress),
@@ -30,7 +30,11 @@ impl Formation {
     ///
     /// # Errors
     /// Returns the reason why it cannot.
-    pub fn prepare_join(&self, target: &str, port: Option<u16>) -> Result<Prepared, JoinError> {
+    pub(crate) fn prepare_join(
+        &self,
+        target: &str,
+        port: Option<u16>,
+    ) -> Result<Prepared, JoinError> {
         let parse = |port| NodeAddress::parse(target, port);
         let target = parse(PORT_DEFAULT)?;
         let mut addresses = vec![parse(port.unwrap_or(PORT_DEFAULT))?, target.clone()];

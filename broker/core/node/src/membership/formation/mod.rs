@@ -22,7 +22,7 @@ use crate::{AdminLock, Base, Definitions, Queues, Storage};
 
 pub use error::{ConversionError, JoinError};
 pub(crate) use grow::listed::report_waiting;
-pub use join::Prepared;
+pub(crate) use join::Prepared;
 
 /// Takes this node into a cluster, or makes it a cluster of its own.
 pub struct Formation {

@@ -264,7 +264,11 @@ impl Membership {
     ///
     /// # Errors
     /// Returns the reason for the failure. The next start tries again.
-    pub async fn forget_others(&self, disk: &dyn Disk, dir: &Path) -> Result<(), MembershipError> {
+    pub(crate) async fn forget_others(
+        &self,
+        disk: &dyn Disk,
+        dir: &Path,
+    ) -> Result<(), MembershipError> {
         if self.is_listed_as_leaving() {
             // The last node stays even if its removal was requested.
             let keep = Command::KeepNode(ChangeNode {

@@ -13,7 +13,7 @@ use crate::membership::placement::removal_obstacle;
 use crate::replicas::groups::member_ids::current_change;
 
 /// The error with which a node stops when it learns that it was removed.
-pub const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";
+pub(crate) const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";
 
 impl Membership {
     /// Removes a node for good and waits until no group has it. Blocks: do not call on a runtime
@@ -22,7 +22,7 @@ impl Membership {
     ///
     /// # Errors
     /// Returns the reason for a refusal, or what the removal still waits for at the timeout.
-    pub fn forget_reporting(
+    pub(crate) fn forget_reporting(
         &self,
         name: &str,
         timeout: Duration,
@@ -137,13 +137,13 @@ impl Membership {
     }
 
     /// Stops this node because it was removed from its cluster.
-    pub fn stop_as_forgotten(&self) {
+    pub(crate) fn stop_as_forgotten(&self) {
         tracing::error!("{FORGOTTEN}");
         self.base.stop().request(FORGOTTEN);
     }
 
     /// Whether this node was removed from its cluster.
-    pub fn was_forgotten(&self) -> bool {
+    pub(crate) fn was_forgotten(&self) -> bool {
         self.forgotten.load(Ordering::SeqCst)
     }
 }

@@ -43,10 +43,10 @@ use crate::replicas::lease::Leases;
 use crate::replicas::rpc::PeerRpc;
 use crate::{Base, MetadataLog};
 
-pub use crate::replicas::groups::member_ids::{current_change, generation, member};
+pub(crate) use crate::replicas::groups::member_ids::{current_change, generation, member};
 pub(crate) use admit::peers_of;
 pub use error::MembershipError;
-pub use forget::FORGOTTEN;
+pub(crate) use forget::FORGOTTEN;
 
 /// Admits and removes nodes, and keeps the members of each group in line with the metadata.
 pub struct Membership {

@@ -35,13 +35,15 @@ use crate::replicas::rpc::PeerRpc;
 
 pub(crate) use self::commands::removal_obstacle;
 pub use self::commands::{GrowSelection, ReplicaCommands, ReplicaError};
-pub use self::planner::{Conditions, Move, Reason, next_move};
+pub use self::planner::{Conditions, Reason};
+pub(crate) use self::planner::{Move, next_move};
 pub(crate) use self::replicas::{LifecycleError, Replicas};
+pub use self::steps::Running;
 pub(crate) use self::steps::recreating_command;
-pub use self::steps::{ReplicaStep, Running, replica_step, settlement};
-pub use self::target::target_members;
-pub use self::voters::{MetadataTarget, metadata_target};
-pub use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
+pub(crate) use self::steps::{ReplicaStep, replica_step, settlement};
+pub(crate) use self::target::target_members;
+pub(crate) use self::voters::{MetadataTarget, metadata_target};
+pub(crate) use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
 
 /// How long an operator's change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -91,7 +93,7 @@ impl Placement {
     ///
     /// # Errors
     /// The table refuses the change, or no majority commits it.
-    pub fn change_placement(&self, change: PlacementChange) -> Result<(), Refusal> {
+    pub(crate) fn change_placement(&self, change: PlacementChange) -> Result<(), Refusal> {
         if let Some(reason) = self.detector.missing_majority() {
             return Err(Refusal::precondition(reason));
         }

@@ -24,7 +24,7 @@ pub struct Running {
 
 /// What a node does next about its replica of a placed group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReplicaStep {
+pub(crate) enum ReplicaStep {
     /// Start a replica without data. Only metadata that have caught up may cause this.
     Start {
         /// Its member id.
@@ -55,7 +55,7 @@ fn placed_member(topology: &Topology, group: GroupId, of: &InitialMember) -> Mem
 }
 
 /// The next step of `node`, whose log epoch is `epoch`, in a placed group.
-pub fn replica_step(
+pub(crate) fn replica_step(
     topology: &Topology,
     group: GroupId,
     node: u64,
@@ -158,7 +158,7 @@ pub(crate) fn placed_target(
 
 /// The change that a placed group's leader proposes once the group has its target membership. The
 /// leader must hold its leader lease, or another leader may have changed the members since.
-pub fn settlement(topology: &Topology, group: GroupId) -> Option<PlacementChange> {
+pub(crate) fn settlement(topology: &Topology, group: GroupId) -> Option<PlacementChange> {
     let placed = topology.placed_group(group).filter(|g| !g.is_settled())?;
     let revision = placed.revision;
     Some(PlacementChange::Settle { group, revision })

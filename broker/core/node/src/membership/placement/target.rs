@@ -9,7 +9,7 @@ use super::steps::placed_target;
 use crate::replicas::groups::member_ids::{current_change, member};
 
 /// The target membership of a group whose current members are `present`.
-pub fn target_members(
+pub(crate) fn target_members(
     topology: &Topology,
     group: GroupId,
     present: impl Iterator<Item = u64>,

@@ -12,7 +12,7 @@ use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
 
 /// The target membership of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MetadataTarget {
+pub(crate) struct MetadataTarget {
     /// The members to promote and to remove.
     pub wanted: Wanted,
     /// The voters that become learners once `wanted` is reached.
@@ -24,7 +24,7 @@ pub struct MetadataTarget {
 /// Voters are spread over zones. Within that rule a voter keeps its vote, unless it is vacated or
 /// absent. A learner that is marked down is not chosen, because its promotion would hold up all
 /// other changes.
-pub fn metadata_target(topology: &Topology, present: &Membership) -> MetadataTarget {
+pub(crate) fn metadata_target(topology: &Topology, present: &Membership) -> MetadataTarget {
     let members = present.nodes().map(|(id, ())| *id);
     let mut wanted = target_members(topology, METADATA_GROUP, members);
     let mut demote = BTreeSet::new();

@@ -15,7 +15,7 @@ use crate::queues::follow_up::FollowUp;
 
 impl QueueGroup {
     /// Subjects a consumer to its channel's shared prefetch window.
-    pub fn set_limiter(&self, id: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
+    pub(crate) fn set_limiter(&self, id: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         self.state.lock().machine.share_window(id, slot, limiter);
     }
 
@@ -63,7 +63,7 @@ impl QueueGroup {
     }
 
     /// Stops deliveries to a consumer whose channel is closing.
-    pub fn stop_deliveries(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> FollowUp {
+    pub(crate) fn stop_deliveries(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> FollowUp {
         self.with(|machine, store, effects| {
             machine.stop_deliveries(id, slot, now_ms, store, effects)
         })
@@ -103,7 +103,7 @@ impl QueueGroup {
     }
 
     /// Restarts a queue's `x-expires` timer after a declare.
-    pub fn touch(&self, id: QueueId, now_ms: u64) {
+    pub(crate) fn touch(&self, id: QueueId, now_ms: u64) {
         self.state.lock().machine.touch(id, now_ms);
     }
 
@@ -116,7 +116,7 @@ impl QueueGroup {
     }
 
     /// Settles a dead letter that has reached its target queues.
-    pub fn dead_lettered(
+    pub(crate) fn dead_lettered(
         &self,
         id: QueueId,
         seq: Seq,
@@ -184,7 +184,7 @@ impl Queues {
 
     /// Restarts the `x-expires` timer of a local queue after a declare. A caller that holds the
     /// topology lock keeps the queue from expiring first.
-    pub fn touch(&self, queue: &QueueInfo, now_ms: u64) {
+    pub(crate) fn touch(&self, queue: &QueueInfo, now_ms: u64) {
         if let Some(group) = self.group(queue.group) {
             group.touch(queue.id.0, now_ms);
         }

@@ -53,7 +53,7 @@ impl QueueGroup {
     }
 
     /// Whether a queue that was reported as unused is still unused.
-    pub fn is_still_unused(&self, id: QueueId) -> bool {
+    pub(crate) fn is_still_unused(&self, id: QueueId) -> bool {
         self.state.lock().machine.is_still_unused(id)
     }
 

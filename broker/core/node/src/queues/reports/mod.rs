@@ -124,7 +124,7 @@ impl QueueReports {
 
     /// The id of the node that leads a replicated group. `None` if there is no leader, or if this
     /// node is in a minority and cannot know.
-    pub fn leader_id(&self, group: GroupId) -> Option<u64> {
+    pub(crate) fn leader_id(&self, group: GroupId) -> Option<u64> {
         self.queues.replicated_group(group)?.leader()
     }
 

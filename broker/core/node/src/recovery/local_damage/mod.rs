@@ -81,7 +81,7 @@ impl Damage {
     }
 
     /// Logs and counts one damaged place.
-    pub fn note_found(&self, damage: &str) {
+    pub(crate) fn note_found(&self, damage: &str) {
         tracing::error!(
             damage,
             "found damaged data; the node repairs it from a good copy or sets the affected \
@@ -91,7 +91,7 @@ impl Damage {
     }
 
     /// Logs and counts a repair. `what` names what was repaired and from where.
-    pub fn note_repaired(&self, what: &str, messages: u64) {
+    pub(crate) fn note_repaired(&self, what: &str, messages: u64) {
         tracing::info!(what, messages, "repaired damaged data");
         let count = |totals: &mut DamageReport| totals.repaired_messages += messages;
         self.note(format!("Repaired {what}."), count);
@@ -145,7 +145,7 @@ impl Damage {
 
     /// Makes the maintenance thread run a checkpoint round soon, so that the next start does not
     /// need the damaged data.
-    pub fn request_checkpoint(&self) {
+    pub(crate) fn request_checkpoint(&self) {
         self.needs_checkpoint.store(true, Ordering::Release);
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-pub use crate::base::alarms::is_majority;
+pub(crate) use crate::base::alarms::is_majority;
 
 /// A paused replica is refreshed only if that frees at least this many bytes.
 const REFRESH_GAIN_BYTES_MIN: u64 = 256 << 10;

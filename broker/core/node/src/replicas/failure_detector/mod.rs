@@ -48,7 +48,7 @@ impl FailureDetector {
     }
 
     /// This node and the reachable peers to which it has a `session` connection.
-    pub fn up_nodes(&self) -> BTreeSet<u64> {
+    pub(crate) fn up_nodes(&self) -> BTreeSet<u64> {
         let mut up = self.reachable_nodes();
         up.retain(|node| *node == self.groups.id() || self.rpc.link(*node).is_some());
         up
@@ -119,7 +119,7 @@ impl FailureDetector {
     }
 
     /// Whether this node has lacked a majority for so long that peers may lead what it led.
-    pub fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_cut_off(&self) -> bool {
         self.without_majority() >= CUT_OFF_TIMEOUT
     }
 

@@ -110,7 +110,7 @@ impl Majorities {
     }
 
     /// The voters of a group that this node cannot reach, if the others are no majority.
-    pub fn missing_voters(&self, group: GroupId) -> Option<BTreeSet<u64>> {
+    pub(crate) fn missing_voters(&self, group: GroupId) -> Option<BTreeSet<u64>> {
         let (voters, up) = (self.holders.voters_of(group), self.detector.up_nodes());
         (!is_majority(&voters, &up)).then(|| &voters - &up)
     }

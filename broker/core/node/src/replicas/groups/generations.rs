@@ -62,7 +62,7 @@ impl Generations {
     }
 
     /// The log epoch of this node's transient groups.
-    pub fn epoch(&self) -> u16 {
+    pub(crate) fn epoch(&self) -> u16 {
         self.power.epoch()
     }
 
@@ -77,7 +77,7 @@ impl Generations {
     }
 
     /// Records a clean shutdown. Call after the last write of this process is synced.
-    pub fn mark_clean_shutdown(&self) {
+    pub(crate) fn mark_clean_shutdown(&self) {
         if let Err(error) = self.power.end_clean() {
             tracing::warn!(%error, "cannot record the clean shutdown; after a reboot this node will fetch its non-durable queues from its peers again. Check the disk");
         }
@@ -90,7 +90,7 @@ impl Generations {
     }
 
     /// Whether any group is between two generations, or a placed replica starts or stops.
-    pub fn is_switching(&self) -> bool {
+    pub(crate) fn is_switching(&self) -> bool {
         self.switching_count.load(Ordering::Acquire) > 0
     }
 
@@ -100,7 +100,13 @@ impl Generations {
     }
 
     /// Records a node's report about one generation of a group.
-    pub fn record_report(&self, group: GroupId, node: u64, generation: u32, report: LogReport) {
+    pub(crate) fn record_report(
+        &self,
+        group: GroupId,
+        node: u64,
+        generation: u32,
+        report: LogReport,
+    ) {
         let mut losses = self.losses.lock();
         losses.record(group, node, (generation, report), leveret_host::now());
     }

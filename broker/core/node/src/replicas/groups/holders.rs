@@ -44,7 +44,7 @@ impl Holders {
     }
 
     /// Whether the metadata lists a node as drained.
-    pub fn is_drained_node(&self, id: u64) -> bool {
+    pub(crate) fn is_drained_node(&self, id: u64) -> bool {
         let topology = self.base.topology();
         topology.node(id).is_some_and(|info| info.maintenance)
     }
@@ -70,7 +70,7 @@ impl Holders {
     }
 
     /// The nodes that vote in a group: by its log if this node has one, and else by the table.
-    pub fn voters_of(&self, group: GroupId) -> BTreeSet<u64> {
+    pub(crate) fn voters_of(&self, group: GroupId) -> BTreeSet<u64> {
         if group == METADATA_GROUP {
             return self.groups.voters();
         }
@@ -89,7 +89,7 @@ impl Holders {
 
     /// Notifies the queue groups and the membership driver that the nodes in the metadata may have
     /// changed.
-    pub fn nodes_changed(&self) {
+    pub(crate) fn nodes_changed(&self) {
         let up = lives_up(&self.base.topology());
         for mirrored in self.groups.all_groups() {
             mirrored.group.nodes_up(up.clone(), self.base.now_ms());

@@ -85,13 +85,13 @@ impl Groups {
     }
 
     /// The number of groups that this node leads.
-    pub fn leaderships(&self) -> usize {
+    pub(crate) fn leaderships(&self) -> usize {
         let leads = |role| matches!(role, Role::Leading { .. } | Role::Elected { .. });
         self.rafts().filter(|raft| leads(raft.role())).count()
     }
 
     /// Whether this node knows a leader for every group.
-    pub fn knows_all_leaders(&self) -> bool {
+    pub(crate) fn knows_all_leaders(&self) -> bool {
         let led = |m: &Mirrored| m.session.leader().is_some();
         self.proposals.leader().is_some() && self.groups.iter().all(led)
     }

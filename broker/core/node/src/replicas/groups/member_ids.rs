@@ -11,15 +11,15 @@ use leveret_topology::{NodeInfo, NodeState, Topology};
 use openraft::rt::AsyncRuntime;
 
 /// The most voters that the metadata group keeps.
-pub const METADATA_VOTERS_MAX: usize = 5;
+pub(crate) const METADATA_VOTERS_MAX: usize = 5;
 
 /// A group's generation according to the local metadata.
-pub fn generation(topology: &Topology, group: GroupId) -> u32 {
+pub(crate) fn generation(topology: &Topology, group: GroupId) -> u32 {
     topology.formed(group).map_or(0, |formed| formed.generation)
 }
 
 /// A node's member id in a group.
-pub fn member(topology: &Topology, group: GroupId, node: &NodeInfo) -> MemberId {
+pub(crate) fn member(topology: &Topology, group: GroupId, node: &NodeInfo) -> MemberId {
     let epoch = if is_durable(group) { 0 } else { node.epoch };
     let placed = topology.placed_group(group);
     let replica = placed.and_then(|placed| placed.replicas.get(&node.id));
@@ -41,7 +41,7 @@ pub fn global_term(raft: &NodeGroup, term: u64) -> u64 {
 }
 
 /// The node whose join or removal is in progress.
-pub fn current_change(topology: &Topology) -> Option<&NodeInfo> {
+pub(crate) fn current_change(topology: &Topology) -> Option<&NodeInfo> {
     let first = |state| topology.nodes().find(|node| node.state == state);
     first(NodeState::Joining).or_else(|| first(NodeState::Leaving))
 }

@@ -16,7 +16,7 @@ use crate::replicas::groups::raft_slot::RaftSlot;
 use crate::replicas::ids::LinkId;
 
 /// This node's part in one replicated queue group.
-pub struct Mirrored {
+pub(crate) struct Mirrored {
     /// The replica's state, and the leader logic that runs while this node leads.
     pub group: Arc<ReplicatedGroup>,
     /// The group's Raft instance.

@@ -47,7 +47,7 @@ use crate::replicas::groups::rounds::Rounds;
 use crate::replicas::groups::worker_load::WorkerLoad;
 
 pub use holders::Holders;
-pub use mirrored::Mirrored;
+pub(crate) use mirrored::Mirrored;
 
 /// Timeout for shutting down the Raft groups.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,7 +140,7 @@ impl Groups {
     }
 
     /// This process as the groups identify it: node id and boot number.
-    pub fn session_id(&self) -> SessionId {
+    pub(crate) fn session_id(&self) -> SessionId {
         self.session
     }
 
@@ -151,7 +151,7 @@ impl Groups {
 
     /// The queue group with this id.
     #[inline]
-    pub fn mirrored(&self, group: GroupId) -> Option<&Mirrored> {
+    pub(crate) fn mirrored(&self, group: GroupId) -> Option<&Mirrored> {
         if leveret_cluster::is_placed(group) {
             return self.placed(group);
         }
@@ -163,7 +163,7 @@ impl Groups {
     }
 
     /// The base groups, the durable ones first. See also [`Self::all_groups`].
-    pub fn base_groups(&self) -> &[Mirrored] {
+    pub(crate) fn base_groups(&self) -> &[Mirrored] {
         &self.groups
     }
 
@@ -174,13 +174,13 @@ impl Groups {
     }
 
     /// The Raft instances that run on this node, the metadata group first.
-    pub fn rafts(&self) -> impl Iterator<Item = Arc<NodeGroup>> {
+    pub(crate) fn rafts(&self) -> impl Iterator<Item = Arc<NodeGroup>> {
         let queues = self.all_groups().filter_map(|m| m.raft.get());
         self.metadata.get().cloned().into_iter().chain(queues)
     }
 
     /// Registers the running metadata group.
-    pub fn set_metadata(&self, raft: Arc<NodeGroup>) {
+    pub(crate) fn set_metadata(&self, raft: Arc<NodeGroup>) {
         let _ = self.metadata.set(raft);
     }
 
@@ -248,7 +248,7 @@ impl Groups {
     }
 
     /// This node's member id in the given generation of a group.
-    pub fn own_member(&self, group: GroupId, generation: u32) -> MemberId {
+    pub(crate) fn own_member(&self, group: GroupId, generation: u32) -> MemberId {
         match is_durable(group) {
             true if is_placed(group) => member_of(generation, self.id(), 0),
             true => member_of(0, self.id(), 0),
@@ -268,7 +268,7 @@ impl Groups {
     }
 
     /// Collects consumers that were attached but that no channel took over.
-    pub fn orphans(&self) -> &Arc<Orphans> {
+    pub(crate) fn orphans(&self) -> &Arc<Orphans> {
         &self.orphans
     }
 
@@ -292,7 +292,7 @@ impl Groups {
     }
 
     /// The Raft statistics of each group on this node, by group id. The metadata group has id 0.
-    pub fn raft_stats(&self) -> Vec<(GroupId, Figures)> {
+    pub(crate) fn raft_stats(&self) -> Vec<(GroupId, Figures)> {
         let metadata = self
             .metadata
             .get()

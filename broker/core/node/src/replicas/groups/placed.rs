@@ -79,7 +79,7 @@ impl Groups {
 
     /// The base groups and the placed groups. In a group that this node is not in, the replica is
     /// empty and no Raft instance runs.
-    pub fn all_groups(&self) -> impl Iterator<Item = &Mirrored> {
+    pub(crate) fn all_groups(&self) -> impl Iterator<Item = &Mirrored> {
         let placed = self.placed.durable.iter();
         self.groups
             .iter()

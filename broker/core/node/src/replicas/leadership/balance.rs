@@ -26,7 +26,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
 /// Why the leaderships are not balanced yet.
 #[derive(Debug, thiserror::Error)]
-pub enum RebalanceError {
+pub(crate) enum RebalanceError {
     /// This node reaches no majority. The text names the missing nodes.
     #[error("{0}")]
     NoMajority(String),
@@ -331,7 +331,7 @@ impl Leadership {
     ///
     /// # Errors
     /// Returns the reason why the leaderships are not balanced yet. Background balancing continues.
-    pub fn rebalance_leaders(&self, timeout: Duration) -> Result<usize, RebalanceError> {
+    pub(crate) fn rebalance_leaders(&self, timeout: Duration) -> Result<usize, RebalanceError> {
         let until = leveret_host::now() + timeout;
         let mut handed = 0;
         loop {

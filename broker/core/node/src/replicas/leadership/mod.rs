@@ -26,8 +26,8 @@ use crate::replicas::groups::{Groups, Holders, Mirrored};
 use crate::replicas::leadership::balance::TransferHistory;
 use crate::replicas::rpc::PeerRpc;
 
-pub use balance::RebalanceError;
-pub use roles::Roles;
+pub(crate) use balance::RebalanceError;
+pub(crate) use roles::Roles;
 
 /// Poll interval for conditions that should hold soon.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -29,7 +29,7 @@ use leveret_queue::Location;
 const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Starts and stops the leader logic of the groups, and points the sessions at their leaders.
-pub struct Roles {
+pub(crate) struct Roles {
     base: Arc<Base>,
     groups: Arc<Groups>,
     holders: Arc<Holders>,

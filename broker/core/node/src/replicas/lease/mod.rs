@@ -41,7 +41,7 @@ pub use renewal::Leases;
 const PENDING_MAX: usize = 64;
 
 /// A node's view of its peers and of the metadata, as the lease needs it.
-pub trait ClusterView {
+pub(crate) trait ClusterView {
     /// This node's id.
     fn id(&self) -> u64;
 
@@ -88,7 +88,7 @@ pub trait ClusterView {
 
 /// A node's response to a poll of its metadata progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PollResponse {
+pub(crate) struct PollResponse {
     /// Index of the last metadata command that the node has applied.
     pub index: u64,
     /// The node leads the metadata group with a valid leader lease.
@@ -108,7 +108,7 @@ impl PollResponse {
 
 /// One round of polling the peers.
 #[derive(Clone, Copy, Debug)]
-pub struct PollRound {
+pub(crate) struct PollRound {
     pub(crate) asked_ms: u64,
     /// Whether the leader's response to this round may restore an expired lease.
     may_restore: bool,
@@ -142,7 +142,7 @@ const WAITING_SWEEP_MIN: usize = 1024;
 
 /// The metadata lease of one node. All times are those of [`ClusterView::now_ms`].
 #[derive(Default)]
-pub struct MetadataLease {
+pub(crate) struct MetadataLease {
     until_ms: AtomicU64,
     inner: Mutex<Inner>,
 }
@@ -347,7 +347,7 @@ pub(crate) fn reachable_only_by_peers(view: &impl ClusterView) -> BTreeSet<u64> 
 
 /// Whether `node` is unreachable from here but reachable from a peer. Metadata changes still wait
 /// for it, and it is not marked down.
-pub fn is_reachable_only_by_peers(view: &impl ClusterView, node: u64) -> bool {
+pub(crate) fn is_reachable_only_by_peers(view: &impl ClusterView, node: u64) -> bool {
     reachable_only_by_peers(view).contains(&node)
 }
 
@@ -368,7 +368,7 @@ fn is_in_minority(view: &impl ClusterView, reachable: &[u64]) -> bool {
 
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
 /// left to [`AppliedHistory`]. One that is up again by now may already hold a new lease.
-pub fn is_given_up(view: &impl ClusterView, node: u64) -> bool {
+pub(crate) fn is_given_up(view: &impl ClusterView, node: u64) -> bool {
     !matches!(view.state(node), PeerState::Silent | PeerState::Up)
         && !is_reachable_only_by_peers(view, node)
         && !view.other_lease_holders().contains(&node)
@@ -380,7 +380,7 @@ type Reach = (Option<u64>, BTreeSet<u64>);
 /// History of the index applied on all reachable nodes. It determines when metadata changes may
 /// stop waiting for an unreachable node.
 #[derive(Default)]
-pub struct AppliedHistory {
+pub(crate) struct AppliedHistory {
     applied: VecDeque<(u64, u64)>,
     /// The last report of each reachable peer.
     reach: LiteMap<u64, Reach>,

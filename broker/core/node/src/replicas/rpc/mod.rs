@@ -30,7 +30,7 @@ use crate::replicas::ids::LinkId;
 pub(crate) use codec::EncodedRequest;
 pub(crate) use direct_reply::decode_reply;
 pub(crate) use frames::{decode_leader, encode_epoch, push_parts};
-pub use pending::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
+pub(crate) use pending::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
 pub use request::{AdminRequest, CallQuery, NodeQuery};
 pub(crate) use request::{CheckRequest, PeerRequest, QueueQuery, QuietClients};
 
@@ -45,7 +45,7 @@ pub(crate) struct PeerNetwork {
 }
 
 /// Sends frames and requests to the other nodes, and knows their names.
-pub struct PeerRpc {
+pub(crate) struct PeerRpc {
     base: Arc<Base>,
     id: u64,
     pub(crate) network: PeerNetwork,

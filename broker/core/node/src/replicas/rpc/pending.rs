@@ -14,7 +14,7 @@ use crate::replicas::ids::RequestId;
 use crate::replicas::rpc::{EncodedRequest, PeerRequest, PeerRpc, kind};
 
 /// Callback for a response. It gets `None` if the peer is unreachable or has no response.
-pub type OnResponse = Box<dyn FnOnce(Option<Bytes>) + Send>;
+pub(crate) type OnResponse = Box<dyn FnOnce(Option<Bytes>) + Send>;
 
 /// Maximum size of a response; a larger one is sent as absent. This is below the frame size limit
 /// between nodes.
@@ -22,7 +22,7 @@ const RESPONSE_BYTES_MAX: usize = 48 << 20;
 /// Maximum number of requests in flight.
 const IN_FLIGHT_MAX: usize = 65_536;
 /// Timeout for a request to one node, or a command to all, when a reachable node does not respond.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for listings, which can show the other nodes' results, and for requests that are
 /// retried.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ struct Inner {
 
 /// The requests to peers that await a response.
 #[derive(Default)]
-pub struct PendingRequests(Mutex<Inner>);
+pub(crate) struct PendingRequests(Mutex<Inner>);
 
 impl PendingRequests {
     pub(crate) fn open(&self, node: NodeId, on_done: OnResponse) -> Result<RequestId, OnResponse> {

@@ -25,7 +25,7 @@ const JSON_COST: usize = 16;
 
 /// Owns the replicated metadata and reacts to its changes. A cluster node implements it, and so
 /// does the simulation.
-pub trait MetadataHost: Send + Sync + 'static {
+pub(crate) trait MetadataHost: Send + Sync + 'static {
     /// This process's node id and boot number, once it has joined the cluster.
     fn life(&self) -> Option<SessionId>;
 
@@ -81,7 +81,7 @@ pub struct NumberedCommand {
 /// Each command gets a *metadata index* of its own, which becomes the id of the queue that it
 /// creates. That is its entry's index in the Raft log, or the previous command's index plus one if
 /// that is higher. The two indexes are equal until the first batch.
-pub struct MetadataMachine {
+pub(crate) struct MetadataMachine {
     host: Weak<dyn MetadataHost>,
     sessions: Applied,
     /// The last metadata index that was applied.

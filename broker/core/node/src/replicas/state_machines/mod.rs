@@ -4,5 +4,5 @@ mod metadata;
 mod queue;
 
 pub(crate) use metadata::NumberedCommand;
-pub use metadata::{MetadataHost, MetadataMachine};
-pub use queue::QueueMachine;
+pub(crate) use metadata::{MetadataHost, MetadataMachine};
+pub(crate) use queue::QueueMachine;

@@ -15,7 +15,7 @@ use leveret_replication::leader::ReplicatedGroup;
 pub type NowMs = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// The state machine of a replicated queue group.
-pub struct QueueMachine {
+pub(crate) struct QueueMachine {
     group: Arc<ReplicatedGroup>,
     now_ms: NowMs,
     generation: u32,

@@ -124,7 +124,7 @@ impl SessionChannel {
 
     /// The channel's message statistics, for updating.
     #[inline]
-    pub fn stats_mut(&mut self) -> &mut Flow {
+    pub(crate) fn stats_mut(&mut self) -> &mut Flow {
         &mut self.flow
     }
 
@@ -157,7 +157,7 @@ impl SessionChannel {
 
     /// Whether the channel has a consumer or an unacknowledged delivery that other clients may be
     /// waiting for.
-    pub fn has_consumers_or_unacked(&self) -> bool {
+    pub(crate) fn has_consumers_or_unacked(&self) -> bool {
         self.consumers.count() > 0 || self.tags.oldest().is_some()
     }
 
@@ -232,7 +232,7 @@ impl SessionChannel {
 
     /// Stops deliveries to all consumers: the first step of [`SessionChannel::release`]. They keep their
     /// unacknowledged messages, so that those do not pass from one closing consumer to the next.
-    pub fn stop_deliveries(&self, client: &ClientSession) {
+    pub(crate) fn stop_deliveries(&self, client: &ClientSession) {
         for consumer in self.consumers.iter() {
             crate::queues::subscription::stop_deliveries(
                 &client.parts.queues,

@@ -676,7 +676,7 @@ impl ClientSession {
     }
 
     /// Returns an unroutable message at once.
-    pub fn return_message(&self, channel: u16, content: Content<'_>, out: &mut dyn Encoder) {
+    pub(crate) fn return_message(&self, channel: u16, content: Content<'_>, out: &mut dyn Encoder) {
         out.unroutable(channel, self.return_reason(content), content);
     }
 

@@ -209,7 +209,7 @@ impl SessionChannel {
 
     /// Starts one of several consumers of direct replies, under a tag from
     /// [`SessionChannel::admit_consumer`]. Returns its address.
-    pub fn add_reply_consumer(&mut self, client: &ClientSession, tag: &[u8]) -> Vec<u8> {
+    pub(crate) fn add_reply_consumer(&mut self, client: &ClientSession, tag: &[u8]) -> Vec<u8> {
         let token = client.parts.peers.new_reply_token();
         let address = [PSEUDO_QUEUE, b".", token.as_bytes()].concat();
         self.insert_reply_consumer(client, token, tag, None);
@@ -234,7 +234,7 @@ impl SessionChannel {
     }
 
     /// The address that replaces the pseudo-queue's name in `reply_to`.
-    pub fn reply_address(&self) -> Result<Vec<u8>, Fault> {
+    pub(crate) fn reply_address(&self) -> Result<Vec<u8>, Fault> {
         let reply_to = self
             .reply_to
             .first()
@@ -326,7 +326,7 @@ impl SessionChannel {
     }
 
     /// Encodes a direct reply for this channel's reply consumer.
-    pub fn deliver_reply(
+    pub(crate) fn deliver_reply(
         &mut self,
         client: &mut ClientSession,
         delivery: &Delivery,

@@ -450,7 +450,7 @@ fn fail_channels(protocol: &mut impl ClientProtocol, failed: Vec<(u16, Fault)>) 
 }
 
 /// Frees the buffers that are empty. They grow again with the next traffic.
-pub fn free_buffers(protocol: &mut impl ClientProtocol) {
+pub(crate) fn free_buffers(protocol: &mut impl ClientProtocol) {
     let (buffer, progress) = protocol.output();
     progress.free(buffer);
     protocol.client_mut().free_buffers();

@@ -13,7 +13,7 @@ use super::SentReply;
 use crate::{CommitPoint, Receipt};
 
 /// Size at which an entry is submitted without waiting for the end of the read.
-pub const ENTRY_BYTES_MAX: usize = 1 << 20;
+pub(crate) const ENTRY_BYTES_MAX: usize = 1 << 20;
 
 /// Maps an operation of an entry to its confirm tag, so that a rejected publish can be nacked.
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +91,7 @@ pub struct Confirmed {
 
 /// The publishes and settlements of one socket read, and the results of submitting them.
 #[derive(Debug, Default)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// One part for each group that the connection has used, in order of first use. There are only
     /// a few.
     groups: Vec<(GroupId, GroupBatch)>,

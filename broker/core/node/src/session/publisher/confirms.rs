@@ -60,7 +60,7 @@ impl Pending {
     /// Adds to `nacks` the channel's publishes that queues rejected at commit. Call this after
     /// [`Confirms::pop`] has returned the batch.
     #[inline]
-    pub fn collect_rejections(&mut self) {
+    pub(crate) fn collect_rejections(&mut self) {
         if self.sessions.is_empty() {
             return;
         }
@@ -149,7 +149,7 @@ impl Confirms {
 
     /// The journal record that the front waits for, as of the last [`Confirms::pop`].
     #[inline]
-    pub fn waits_for(&self) -> Option<Location> {
+    pub(crate) fn waits_for(&self) -> Option<Location> {
         let at = self.queue.front()?.at;
         (at != Location::ZERO).then_some(at)
     }
@@ -169,7 +169,7 @@ impl Confirms {
     }
 
     /// Returns the number of unconfirmed publishes of a channel.
-    pub fn unconfirmed(&self, channel: u16, generation: u32) -> u64 {
+    pub(crate) fn unconfirmed(&self, channel: u16, generation: u32) -> u64 {
         let mine = self.queue.iter();
         let mine = mine.filter(|p| p.channel == channel && p.generation == generation);
         mine.map(|p| p.tag - p.first + 1).sum()

@@ -18,7 +18,8 @@ use leveret_cluster::GroupId;
 use crate::clients::outbox::Outbox;
 use crate::{Base, Queues};
 
-pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, InSession, Mark};
+pub(crate) use batch::{Batch, ENTRY_BYTES_MAX};
+pub use batch::{Confirmed, InSession, Mark};
 pub(super) use confirms::GroupScan;
 pub use confirms::{Confirms, Pending, SentReply};
 pub(crate) use pacing::{PAUSE_MS_MAX, Pacing};

@@ -26,7 +26,7 @@ const DEFAULTS_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Returns an error if the cluster refuses the node or has removed it.
-pub async fn announce_and_catch_up(
+pub(crate) async fn announce_and_catch_up(
     node: &Arc<Node>,
     identity: &Identity,
     own: &NodeAddress,

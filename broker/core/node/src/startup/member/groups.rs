@@ -19,7 +19,7 @@ use crate::wiring::cluster_node::{ClusterNode, SessionService};
 
 /// The cluster's members at startup.
 #[derive(Debug, Clone)]
-pub struct Members {
+pub(crate) struct Members {
     /// The ids of all nodes, including this one.
     pub nodes: Vec<u64>,
     /// The cluster is new, and this node must initialise the groups.
@@ -28,7 +28,7 @@ pub struct Members {
 
 /// The handlers of peer connections. They are created first, because `Peers` needs them.
 #[derive(Default)]
-pub struct Services {
+pub(crate) struct Services {
     /// Handles `raft` and `stream` connections.
     pub raft: Arc<RaftService>,
     /// Handles `session` connections.

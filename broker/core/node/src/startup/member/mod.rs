@@ -34,8 +34,8 @@ use crate::replicas::groups::directory::AddressSources;
 use crate::replicas::groups::generations::Generations;
 use crate::{Node, Presence, StartError, StartReport};
 
-pub use catch_up::announce_and_catch_up;
-pub use groups::{Members, Services};
+pub(crate) use catch_up::announce_and_catch_up;
+pub(crate) use groups::{Members, Services};
 
 fn standalone_data_error(data_dir: &Path) -> String {
     format!(

@@ -9,7 +9,7 @@ use crate::{Definitions, StartError};
 impl Definitions {
     /// Whether the default virtual host and user still have to be created. As in RabbitMQ, they are
     /// not created if definitions are configured, because those decide who may log in.
-    pub fn needs_default_content(&self) -> bool {
+    pub(crate) fn needs_default_content(&self) -> bool {
         let topology = self.base.topology();
         // The previous start may have been interrupted after it created only the user.
         let is_default = |user: &str| user == self.base.config.access.default_user;

@@ -142,7 +142,7 @@ impl Batch {
 
 impl Publisher<'_> {
     /// Checks what does not depend on a message.
-    pub fn check_destination(&self) -> Result<()> {
+    pub(crate) fn check_destination(&self) -> Result<()> {
         let vhost = &self.source.vhost;
         let exchange = match self.destination {
             Destination::Exchange(name, _) => name,

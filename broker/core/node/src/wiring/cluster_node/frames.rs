@@ -184,7 +184,7 @@ pub(super) fn dispatch(
 /// Serves this node's `session` connections. The cell is empty until the node has found its
 /// cluster: the runtime is built from the connections, which hold this service.
 #[derive(Default)]
-pub struct SessionService(pub OnceLock<Arc<ClusterNode>>);
+pub(crate) struct SessionService(pub OnceLock<Arc<ClusterNode>>);
 
 impl SessionService {
     fn parts(&self) -> Option<&Parts> {

@@ -15,17 +15,21 @@ mod tick;
 
 use std::sync::Arc;
 
-pub use crate::membership::drain::{DrainError, Drainer};
-pub use crate::replicas::checkpoints::{CheckpointError, Checkpoints};
+pub use crate::membership::drain::DrainError;
+pub(crate) use crate::membership::drain::Drainer;
+pub use crate::replicas::checkpoints::CheckpointError;
+pub(crate) use crate::replicas::checkpoints::Checkpoints;
 pub use crate::replicas::failure_detector::FailureDetector;
 pub use crate::replicas::group_majorities::Majorities;
-pub use crate::replicas::groups::{Groups, Holders, Mirrored};
+pub(crate) use crate::replicas::groups::Mirrored;
+pub use crate::replicas::groups::{Groups, Holders};
+pub use crate::replicas::leadership::Leadership;
+pub(crate) use crate::replicas::leadership::RebalanceError;
 pub use crate::replicas::leadership::assignment::Assignment;
-pub use crate::replicas::leadership::{Leadership, RebalanceError};
 pub use crate::replicas::lease::Leases;
-pub use crate::replicas::mirror_check::MirrorCheck;
-pub use crate::replicas::rpc::PeerRpc;
-pub use frames::SessionService;
+pub(crate) use crate::replicas::mirror_check::MirrorCheck;
+pub(crate) use crate::replicas::rpc::PeerRpc;
+pub(crate) use frames::SessionService;
 pub(super) use parts::Parts;
 
 /// The cluster runtime: the parts that a cluster member has and a standalone node lacks.
@@ -47,7 +51,7 @@ impl ClusterNode {
 
     /// Spawns the background tasks that track leaders, peers and membership. Call once all groups
     /// run.
-    pub fn spawn_tasks(self: &Arc<Self>) {
+    pub(crate) fn spawn_tasks(self: &Arc<Self>) {
         let parts = &self.parts;
         for at in 0..parts.groups.base_groups().len() {
             leveret_host::spawn(Arc::clone(&parts.roles).follow_role(at));
@@ -69,7 +73,7 @@ impl ClusterNode {
 
     /// Records that the local metadata has caught up with the cluster. Only then may this node lead
     /// queue groups.
-    pub fn set_ready(&self) {
+    pub(crate) fn set_ready(&self) {
         self.parts.groups.set_ready();
         self.parts.repair.review();
         self.parts.directory.changed();

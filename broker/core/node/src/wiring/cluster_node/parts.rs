@@ -66,7 +66,7 @@ impl ClusterNode {
     }
 
     /// Requests to peers, and the names of the nodes.
-    pub fn rpc(&self) -> &Arc<PeerRpc> {
+    pub(crate) fn rpc(&self) -> &Arc<PeerRpc> {
         &self.parts.rpc
     }
 
@@ -120,7 +120,7 @@ impl ClusterNode {
     }
 
     /// Drains and revives this node.
-    pub fn drainer(&self) -> &Arc<Drainer> {
+    pub(crate) fn drainer(&self) -> &Arc<Drainer> {
         &self.parts.drainer
     }
 }

@@ -295,7 +295,7 @@ impl Node {
 
     /// The message tracing state of this node.
     #[inline]
-    pub fn tracing(&self) -> &Tracing {
+    pub(crate) fn tracing(&self) -> &Tracing {
         &self.base.tracing
     }
 

@@ -46,14 +46,14 @@ pub enum Reason {
 
 impl Reason {
     /// Whether the group already has all its replicas, so that the move may wait.
-    pub fn is_optional(self) -> bool {
+    pub(crate) fn is_optional(self) -> bool {
         matches!(self, Reason::Zones | Reason::Balance)
     }
 }
 
 /// One change of a group's members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Move {
+pub(crate) struct Move {
     /// The group's id.
     pub group: GroupId,
     /// The node that gets or loses a replica.
@@ -102,7 +102,7 @@ impl Move {
 /// A node receives one replica at a time, and the group with the fewest live replicas goes first.
 /// An optional move starts only when no other is in flight. A group without a majority neither
 /// moves nor holds up the others.
-pub fn next_move(topology: &Topology, conditions: &Conditions) -> Option<Move> {
+pub(crate) fn next_move(topology: &Topology, conditions: &Conditions) -> Option<Move> {
     next_fitting_move(topology, conditions, &[])
 }
 
