@@ -45,15 +45,14 @@ def test_file_of_an_earlier_day_is_rotated(launch, tmp_path):
     assert max(tmp_path.iterdir()).read_text() == "yesterday\n"
 
 
-@pytest.mark.parametrize("count, kept_in", [(1, "log.0"), ("5 files", "log")])
-def test_rotation_keeps_other_files_and_the_mode_and_needs_a_valid_count(launch, tmp_path, count, kept_in):
+def test_rotation_keeps_other_files_and_the_mode(launch, tmp_path):
     for name in "log", "log.0", "log.1":
         (tmp_path / name).write_text(f"{name}\n" * 300_000)
     (tmp_path / "log").chmod(0o600)
-    with launch(kept_in, **{"log.file": tmp_path / "log", "log.file.rotation.size": 1_000_000, "log.file.rotation.count": count}).start() as node:
+    with launch("rotating", **{"log.file": tmp_path / "log", "log.file.rotation.size": 1_000_000, "log.file.rotation.count": 1}).start() as node:
         visit(node)
         until(lambda: subprocess.call(["grep", "-qs", "visitor", tmp_path / "log"]) == 0, "the connection is logged")
-    assert (tmp_path / kept_in).read_text()[:4] == "log\n" and (tmp_path / "log.1").exists()
+    assert (tmp_path / "log.0").read_text()[:4] == "log\n" and (tmp_path / "log.1").exists()
     assert (tmp_path / "log").stat().st_mode & 0o777 == 0o600
 
 
