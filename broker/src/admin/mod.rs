@@ -13,11 +13,9 @@ mod readiness;
 mod remote;
 mod socket;
 
-pub(crate) use handlers::node::FEATURE_FLAGS;
 pub(crate) use handlers::node_details;
 pub(crate) use handlers::upgrade::fixed_flags;
 pub(crate) use peers::register;
-pub(crate) use peers::{answer_command, answer_here};
 pub(crate) use remote::stream_remote;
 pub(crate) use remote::{answer_remote, is_of_vhost, only_shows};
 pub(crate) use socket::bind_private_socket;

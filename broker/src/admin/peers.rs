@@ -55,7 +55,7 @@ impl AdminHandler for Handler {
 
 /// Runs this node's part of a cluster-wide command and returns the output as JSON. Returns `None`
 /// if the command has no such part or fails.
-pub(crate) fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
+fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let request: Request = serde_json::from_slice(request).ok()?;
     let handled = if describe(&request.verb).is(Property::ClusterWide) {
         handlers::handle_local(node, &request).ok()?
@@ -68,7 +68,7 @@ pub(crate) fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 
 /// Runs a command forwarded by a peer and returns the encoded answer once the change is durable.
 /// Returns `None` if the request is malformed or may not be forwarded.
-pub(crate) fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
+fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let run = || run_forwarded(node, request).ok_or(ErrorKind::InvalidInput.into());
     OpenLists::answer(node, request, run).ok()
 }

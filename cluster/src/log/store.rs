@@ -399,11 +399,6 @@ impl LogStore {
         self.journal.step(force) | self.pager.step(force)
     }
 
-    /// Like [`LogStore::step`], but stops before the sync.
-    pub(crate) fn write_step(&self, force: bool) -> bool {
-        self.journal.write_step(force) | self.pager.write_step(force)
-    }
-
     /// Creates the log of a group that is not replicated. The group must own it.
     pub fn group_log(&self, group: GroupId, recovered: &Recovered) -> GroupLog {
         let next = recovered.next_index.get(&group).copied().unwrap_or(1);

@@ -18,7 +18,7 @@ use crate::wire::hello::{ClusterId, Hello, NodeId, Purpose};
 use crate::wire::sender::{FrameSender, Lane, SendError};
 
 /// Maximum requests in flight per connection.
-pub(crate) const REQUESTS_MAX: usize = 65_536;
+const REQUESTS_MAX: usize = 65_536;
 
 /// The identity of a connected peer. Only the cookie is verified; these fields are self-reported.
 #[derive(Clone, Debug, PartialEq, Eq)]

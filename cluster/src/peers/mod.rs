@@ -61,7 +61,6 @@ pub use dial::DialError;
 pub use events::{PeerEvent, PeerEvents, PeerState, Status};
 pub use handlers::{Handler, Handlers, Nobody, OnStatus};
 pub use inbound::{Answers, Inbound};
-pub(crate) use link::REQUESTS_MAX;
 pub use link::{Answer, Link, PeerId, RequestError};
 pub use versions::Release;
 

@@ -84,7 +84,7 @@ mod tests {
     use leveret_storage::disk::sim::{Fault, SimDisk};
 
     use super::*;
-    use crate::version::V2;
+    use crate::version::NEWEST;
 
     fn disk() -> SimDisk {
         let disk = SimDisk::new();
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn reader_of_format_1_refuses_the_file_with_both_versions() {
-        let refused = checkpoint::decode(encode(V2).into(), Path::new("f")).unwrap_err();
+        let refused = checkpoint::decode(encode(NEWEST).into(), Path::new("f")).unwrap_err();
         assert!(matches!(
             refused,
             CheckpointError::UnsupportedVersion { found: 2, .. }
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_truncation_is_reported_as_damage() {
-        let whole = encode(V2);
+        let whole = encode(NEWEST);
         let is_damaged =
             |bytes: &[u8]| decode(bytes).is_err_and(|e| e.to_string().contains("damaged"));
         for bit in 0..whole.len() * 8 {
@@ -131,10 +131,10 @@ mod tests {
         for cut in 1..10 {
             let (disk, dir) = (disk(), Path::new("d"));
             disk.fail(cut, Fault::PowerCut);
-            let is_written = write(&disk, dir, V2).is_ok();
+            let is_written = write(&disk, dir, NEWEST).is_ok();
             disk.crash(cut);
             let version = read(&disk, dir).unwrap();
-            assert!(version == V2 || (version == V1 && !is_written));
+            assert!(version == NEWEST || (version == V1 && !is_written));
         }
     }
 }

@@ -30,10 +30,6 @@ pub type Version = u16;
 
 /// The version of release 0.1.0.
 pub const V1: Version = 1;
-/// Adds the data version, the restore of backups and PCRE patterns.
-pub(crate) const V2: Version = 2;
-/// Adds pulses between nodes and paused replicas.
-pub const V3: Version = 3;
 /// The oldest version at which a node serves: that of release 0.6.0.
 pub const OLDEST_SERVED: Version = 9;
 /// The newest version that this build supports.

@@ -362,6 +362,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Bytes read so far.
+    #[cfg(test)]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -1,6 +1,6 @@
 //! Opens a store in which an idle group has lost its checkpoint.
 
-use leveret_cluster::version::V3;
+use leveret_bytes::features::DataFeature;
 use leveret_storage::checkpoint;
 
 use super::*;
@@ -11,7 +11,9 @@ const IDLE: GroupId = 256;
 fn is_damaged_after(act: impl AsyncFnOnce(&LogStore, &mut Storage)) -> bool {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
-    store.raise_data_version(V3).unwrap();
+    store
+        .raise_data_version(DataFeature::LogContinuity.since())
+        .unwrap();
     let mut log = storage(&store, IDLE, RecoveredGroup::default());
     log.log().claim(1).unwrap();
     drive(&store, &disk, act(&store, &mut log)).unwrap();

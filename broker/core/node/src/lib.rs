@@ -104,7 +104,6 @@ pub use replicas::group_majorities::risk::name_queues;
 pub use replicas::rpc::{AdminRequest, NodeQuery};
 pub use session::in_flight::InFlightBudget;
 pub use session::originals::fit_properties;
-pub(crate) use session::peers::OwnerStatus;
 pub use session::renewal::RenewalError;
 pub use session::stream_access::MetadataView;
 pub use startup::config_check::{DefinitionsTrial, check_config};

@@ -5,8 +5,6 @@ use crate::numbers::Key;
 
 /// Length of the size field, which does not count itself.
 pub const SIZE_BYTES: usize = 4;
-/// A complete heartbeat frame.
-pub(crate) const HEARTBEAT: [u8; 8] = [0, 0, 0, 4, 0, 23, 0, 1];
 const RESPONSE_BIT: u16 = 0x8000;
 pub(crate) const UNKNOWN_COMMAND: Malformed = Malformed("the command or its version is unknown");
 

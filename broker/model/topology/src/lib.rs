@@ -68,7 +68,6 @@ pub use access::{
     Permission, SALT_SIZE, TopicPermissions, User, UserLimits, UserPermissions,
 };
 pub use budget::{Budget, Interruption};
-pub(crate) use codec::COMMAND_VERSION;
 pub use codec::DecodeError;
 pub use codec::parameters::{ShovelId, is_reserved_parameter};
 pub(crate) use codec::restore_hold::is_restore_policy;
@@ -78,7 +77,6 @@ pub use command::{ChangeSession, Command, DelayChoices, QueueChoices};
 pub use compatibility::{Compatibility, QuorumRules};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
-pub(crate) use definitions::hide_exported;
 pub use definitions::{
     DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, OMITTED_FIELD,
     RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections, arguments_from_json, arguments_to_json,

@@ -1,7 +1,7 @@
 //! The metadata state, and the primitive updates that keep it consistent.
 //!
 //! `ops` decides what a command changes. The methods here make the change and record it in the
-//! outcome. Tests check these invariants with [`Topology::check_invariants`]:
+//! outcome. Tests check these invariants with `Topology::check_invariants`:
 //! - Both ends of every binding exist in the binding's vhost.
 //! - The routing tables hold exactly the stored bindings.
 //! - Every queue is indexed by id, and every exclusive queue by owner.
@@ -405,10 +405,8 @@ impl Topology {
         }
     }
 
-    /// Checks this module's invariants, for tests and simulation.
-    ///
-    /// # Panics
-    /// If an invariant is violated.
+    /// Checks this module's invariants, and panics if one is violated.
+    #[cfg(test)]
     pub(crate) fn check_invariants(&self) {
         let mut stored = crate::stored::StoredTotals::default();
         self.vhosts().for_each(|vhost| stored.add(vhost));

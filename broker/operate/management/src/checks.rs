@@ -86,17 +86,6 @@ pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondi
     })
 }
 
-/// Whether a group would lose its majority without this cluster node.
-pub(crate) fn is_critical(node: &NodeReport) -> bool {
-    node.critical.is_some() || !critical_groups(node).is_empty()
-}
-
-/// Groups that would have no majority without this node.
-pub(crate) fn critical_groups(node: &NodeReport) -> Vec<u32> {
-    let none_to_spare = node.groups.iter().filter(|group| group.spare == 0);
-    none_to_spare.map(|group| group.group).collect()
-}
-
 /// Whether this node serves its virtual hosts. A node in a minority serves none.
 pub fn virtual_hosts_run(node: &NodeReport) -> bool {
     !node.alarms.minority
@@ -105,7 +94,7 @@ pub fn virtual_hosts_run(node: &NodeReport) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leveret_stats::{AlarmReport, GroupReport};
+    use leveret_stats::AlarmReport;
 
     #[test]
     fn alarms_cover_all_nodes() {
@@ -150,20 +139,5 @@ mod tests {
         let end = |ends| (1, "file".to_owned(), ends);
         let all = vec![end(Some(5)), end(Some(6)), end(None)];
         assert_eq!(ending(all, 5), [end(Some(5)), end(None)]);
-    }
-
-    #[test]
-    fn node_is_critical_for_groups_without_a_spare_replica() {
-        let group = |group, spare| GroupReport {
-            group,
-            spare,
-            ..GroupReport::default()
-        };
-        let node = NodeReport {
-            groups: vec![group(0, 1), group(256, 0)],
-            ..NodeReport::default()
-        };
-        assert_eq!(critical_groups(&node), [256]);
-        assert!(is_critical(&node));
     }
 }

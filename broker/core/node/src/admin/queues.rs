@@ -94,10 +94,4 @@ impl Admin {
             None => Ok(unfinished.map(|reason| reason.to_string())),
         }
     }
-
-    /// Compares the replicas of every group, and waits up to `timeout` for those that lag. Returns
-    /// `None` if nothing is replicated.
-    pub(crate) fn compare_replicas(&self, timeout: Duration) -> Option<Vec<GroupCheck>> {
-        Some(self.mode.member()?.mirror_check.compare(timeout))
-    }
 }

@@ -60,7 +60,7 @@ impl Storage {
         log_keep_bytes: u64,
     ) -> Result<(), Box<dyn std::error::Error>> {
         if let Some(ClusterParts { checkpoints, .. }) = self.mode.member() {
-            let removed = checkpoints.reclaim_keeping(relocate_bytes_max, log_keep_bytes)?;
+            let removed = checkpoints.reclaim(relocate_bytes_max, log_keep_bytes)?;
             tracing::debug!(removed, "checkpoint");
         } else {
             let round = self.reclaim(relocate_bytes_max)?;

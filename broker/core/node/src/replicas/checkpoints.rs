@@ -52,17 +52,12 @@ impl Checkpoints {
 
     /// Checkpoints all groups, then removes the segments that no log and no live message needs.
     /// Relocates up to about `relocate_bytes_max` bytes of messages out of mostly dead segments.
+    /// Keeps the logs in at most the last `log_keep_bytes` of the journal.
     /// Returns the number of segments removed. Blocks: do not call on a runtime thread.
     ///
     /// # Errors
     /// Returns an error if a checkpoint fails or a segment cannot be removed.
-    pub fn reclaim(&self, relocate_bytes_max: u64) -> Result<usize, CheckpointError> {
-        self.reclaim_keeping(relocate_bytes_max, u64::MAX)
-    }
-
-    /// Like [`Self::reclaim`], but keeps the logs in at most the last `log_keep_bytes` of
-    /// the journal.
-    pub(crate) fn reclaim_keeping(
+    pub(crate) fn reclaim(
         &self,
         relocate_bytes_max: u64,
         log_keep_bytes: u64,

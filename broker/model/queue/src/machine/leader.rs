@@ -414,21 +414,4 @@ impl Machine {
         }
         moved
     }
-
-    /// Rewrites about `bytes_max` bytes of paged messages whose locations `leaves` selects.
-    pub(crate) fn page_anew(
-        &mut self,
-        leaves: &dyn Fn(Location) -> bool,
-        bytes_max: usize,
-        store: &dyn Store,
-    ) {
-        let mut left = bytes_max;
-        for queue in self.queues.values_mut() {
-            let written = queue.ready.page_anew(queue.id, leaves, left, store);
-            left = left.saturating_sub(written);
-            if left == 0 {
-                return;
-            }
-        }
-    }
 }

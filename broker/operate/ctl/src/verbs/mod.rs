@@ -4,7 +4,6 @@ pub mod absent;
 
 use crate::args::Switch;
 use crate::commands::{self, Property};
-use crate::suggest::closest;
 
 /// The syntax of a CLI command.
 #[derive(Debug)]
@@ -43,23 +42,4 @@ pub fn all() -> impl Iterator<Item = &'static Verb> {
 /// Looks up a command by name.
 pub fn find(name: &str) -> Option<&'static Verb> {
     all().find(|verb| verb.name == name)
-}
-
-/// Suggests the command closest to a mistyped `name`, among those that `has` accepts.
-pub(crate) fn nearest(name: &str, has: impl Fn(&str) -> bool) -> Option<&'static str> {
-    closest(name, all().map(|verb| verb.name).filter(|name| has(name)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn typo_suggests_nearest_command() {
-        assert_eq!(nearest("list_userz", |_| true), Some("list_users"));
-        assert_eq!(nearest("list_userz", |name| name == "ping"), None);
-        assert_eq!(nearest("add_vhots", |_| true), Some("add_vhost"));
-        assert_eq!(nearest("stauts", |_| true), Some("status"));
-        assert_eq!(nearest("bogus_verb", |_| true), None);
-    }
 }

@@ -148,11 +148,6 @@ impl Connection {
         }
     }
 
-    /// The connection's name in log lines.
-    pub(crate) fn log_name(&self) -> String {
-        self.core.client.log_name()
-    }
-
     /// Sends connection.close with an error and waits for close-ok.
     fn close(&mut self, fault: Fault, class_id: u16, method_id: u16) {
         if matches!(self.phase, Phase::Closing | Phase::Closed) {

@@ -43,7 +43,6 @@ use crate::replicas::lease::Leases;
 use crate::replicas::rpc::PeerRpc;
 use crate::{Base, MetadataLog};
 
-pub(crate) use crate::replicas::groups::member_ids::{current_change, generation, member};
 pub(crate) use admit::peers_of;
 pub use error::MembershipError;
 pub(crate) use forget::FORGOTTEN;

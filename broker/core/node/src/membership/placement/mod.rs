@@ -36,14 +36,12 @@ use crate::replicas::rpc::PeerRpc;
 pub(crate) use self::commands::removal_obstacle;
 pub use self::commands::{GrowSelection, ReplicaCommands, ReplicaError};
 pub use self::planner::{Conditions, Reason};
-pub(crate) use self::planner::{Move, next_move};
 pub(crate) use self::replicas::{LifecycleError, Replicas};
 pub use self::steps::Running;
 pub(crate) use self::steps::recreating_command;
-pub(crate) use self::steps::{ReplicaStep, replica_step, settlement};
+pub(crate) use self::steps::settlement;
 pub(crate) use self::target::target_members;
-pub(crate) use self::voters::{MetadataTarget, metadata_target};
-pub(crate) use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
+pub(crate) use self::voters::metadata_target;
 
 /// How long an operator's change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);

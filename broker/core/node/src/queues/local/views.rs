@@ -52,11 +52,6 @@ impl QueueGroup {
         })
     }
 
-    /// Whether a queue that was reported as unused is still unused.
-    pub(crate) fn is_still_unused(&self, id: QueueId) -> bool {
-        self.state.lock().machine.is_still_unused(id)
-    }
-
     /// The stats snapshots of all queues.
     pub fn views(&self) -> Vec<QueueView> {
         self.state

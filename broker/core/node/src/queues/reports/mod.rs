@@ -122,12 +122,6 @@ impl QueueReports {
         self.queues.group_handle(group)?.peek(queue, skip, count)
     }
 
-    /// The id of the node that leads a replicated group. `None` if there is no leader, or if this
-    /// node is in a minority and cannot know.
-    pub(crate) fn leader_id(&self, group: GroupId) -> Option<u64> {
-        self.queues.replicated_group(group)?.leader()
-    }
-
     /// The name of the node that serves a queue. `None` in the same cases as [`Self::leader_id`].
     pub fn leader_of(&self, queue: &QueueInfo) -> Option<String> {
         let Some(group) = self.queues.replicated_group(queue.group) else {

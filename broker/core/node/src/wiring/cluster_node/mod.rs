@@ -16,19 +16,13 @@ mod tick;
 use std::sync::Arc;
 
 pub use crate::membership::drain::DrainError;
-pub(crate) use crate::membership::drain::Drainer;
 pub use crate::replicas::checkpoints::CheckpointError;
-pub(crate) use crate::replicas::checkpoints::Checkpoints;
 pub use crate::replicas::failure_detector::FailureDetector;
 pub use crate::replicas::group_majorities::Majorities;
-pub(crate) use crate::replicas::groups::Mirrored;
 pub use crate::replicas::groups::{Groups, Holders};
 pub use crate::replicas::leadership::Leadership;
-pub(crate) use crate::replicas::leadership::RebalanceError;
 pub use crate::replicas::leadership::assignment::Assignment;
 pub use crate::replicas::lease::Leases;
-pub(crate) use crate::replicas::mirror_check::MirrorCheck;
-pub(crate) use crate::replicas::rpc::PeerRpc;
 pub(crate) use frames::SessionService;
 pub(super) use parts::Parts;
 

@@ -65,11 +65,6 @@ impl ClusterNode {
         &self.parts.holders
     }
 
-    /// Requests to peers, and the names of the nodes.
-    pub(crate) fn rpc(&self) -> &Arc<PeerRpc> {
-        &self.parts.rpc
-    }
-
     /// Which nodes are reachable.
     pub fn detector(&self) -> &Arc<FailureDetector> {
         &self.parts.detector

@@ -202,7 +202,8 @@ async fn new_inbound_connection_fails_earlier_requests() {
         let _ = sender.send(answer);
     });
     cluster
-        .rpc()
+        .parts
+        .rpc
         .requests()
         .open(2, on_response)
         .ok()
