@@ -146,11 +146,6 @@ features! {
         LogContinuity = 3,
         /// The journal has a watermark file.
         Watermark = 6,
-        /// Entries and checkpoints may hold the state that otherwise only a queue's leader knows.
-        LeaderState = 8,
-        /// The queues count the overhead of new messages, and the limits that protect the disk
-        /// include it.
-        StoredSizes = 9,
         /// A session reports when a client settles deliveries that their queue has taken back.
         LostDeliveries = 10,
         /// A standalone node saves its transient messages at a stop, in case it grows next.

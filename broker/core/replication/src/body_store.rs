@@ -168,20 +168,6 @@ impl BodyStore {
         store.is_none_or(|store| feature.is_on(&store))
     }
 
-    /// Lets a group's machine count the overhead of new messages, once the data version allows it.
-    /// Call it before each admission.
-    #[inline]
-    pub fn allow_overhead(&self, effects: &mut leveret_queue::Effects) {
-        effects.allow_overhead(|| self.counts_overhead());
-        self.report_refused_references(effects);
-    }
-
-    /// Whether new messages count with their overhead.
-    pub(crate) fn counts_overhead(&self) -> bool {
-        let store = self.index.store();
-        store.is_some_and(|store| DataFeature::StoredSizes.is_on(&store))
-    }
-
     /// Sets the function behind [`Store::delivery_time_ms`]. Only the first call has an effect.
     pub fn set_delivery_times(&self, read: DeliveryTimes) {
         self.delivery_times.get_or_init(|| read);
@@ -416,10 +402,6 @@ impl BodyStore {
 }
 
 impl Store for BodyStore {
-    fn keeps_amendments(&self) -> bool {
-        true
-    }
-
     fn annotations_dropped(&self, queue: QueueId) {
         let count = self.annotations_dropped.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {

@@ -17,8 +17,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct ReferenceWarnings(Mutex<(Option<Instant>, u64)>);
 
 impl BodyStore {
+    /// Warns of the names that streams have refused to track. Call it before each admission.
     #[inline]
-    pub(crate) fn report_refused_references(&self, effects: &mut Effects) {
+    pub fn report_refused_references(&self, effects: &mut Effects) {
         if let Some((first, count)) = effects.take_refused_references() {
             self.warn_of_refused(&first, count);
         }

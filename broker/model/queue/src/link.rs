@@ -214,11 +214,6 @@ pub trait Store: Send + Sync {
     /// Whether the memory budget is exceeded: new waiting messages go to disk.
     fn memory_tight(&self) -> bool;
 
-    /// Whether queues keep [amendments](crate::amendment). A node's store does.
-    fn keeps_amendments(&self) -> bool {
-        false
-    }
-
     /// Reports that a queue has dropped a consumer's annotations, because they exceed a limit.
     fn annotations_dropped(&self, _queue: QueueId) {}
 

@@ -1,7 +1,7 @@
 //! Counts the *overhead* of a queue's messages: all that is stored of them besides their bodies.
 //!
 //! A message's *stored size* is its body plus its overhead. A stream's `max-length-bytes` and a
-//! virtual host's `max-bytes` limit that size. Needs data version 9.
+//! virtual host's `max-bytes` limit that size.
 //!
 //! A queue's count starts with its first message in an entry that has the flag `COUNTS_OVERHEAD`,
 //! and includes all later ones. Earlier messages keep the size of their bodies, so an upgrade
@@ -11,7 +11,7 @@
 use crate::entry::{MESSAGE_HEADER, u32_at};
 use crate::history::{self, Event};
 use crate::ready::Hot;
-use crate::{Effects, Message, QueueId, Seq};
+use crate::{Message, QueueId, Seq};
 
 /// The overhead of a message without any content. It covers the header of the op, the message's
 /// place in one queue and the padding, which take at most 55 bytes after a relocation.
@@ -33,15 +33,6 @@ impl Message {
     #[inline]
     pub fn stored_size(&self) -> u64 {
         u64::from(self.body_len()) + u64::from(self.overhead())
-    }
-}
-
-impl Effects {
-    /// Lets the machine count the overhead of the messages that it admits, from the first call at
-    /// which `has_feature` holds.
-    #[inline]
-    pub fn allow_overhead(&mut self, has_feature: impl FnOnce() -> bool) {
-        self.counts_overhead = self.counts_overhead || has_feature();
     }
 }
 

@@ -140,7 +140,6 @@ impl QueueGroup {
         if leveret_host::is_simulated() {
             assert_eq!(state.machine.check(), Ok(()), "group {}", self.id);
         }
-        state.effects.allow_notes(|| self.store.keeps_notes());
         Self::log_settles(state);
         self.log_bounds(state);
         state.sync_for_streams();

@@ -7,28 +7,17 @@
 use std::cell::LazyCell;
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_host::Age;
 use leveret_queue::{ConsumerSlot, QueueId};
 use rustc_hash::FxHashMap;
 
 use super::state::{AfterCommit, LeaderState, PeerSession};
 use super::{BATCH_BYTES_MAX, ReplicatedGroup, State};
-use crate::BodyStore;
 use crate::protocol::{SessionId, ToLeader};
 use crate::slices::TimedGuard;
 
 /// The queues whose notes are logged before other threads get the group's lock.
 const SLICE_QUEUES: usize = 512;
-
-impl BodyStore {
-    /// Whether the node's logs and checkpoints may have the notes of queues.
-    pub fn keeps_notes(&self) -> bool {
-        self.index()
-            .store()
-            .is_some_and(|store| DataFeature::LeaderState.is_on(&store))
-    }
-}
 
 /// Names each consumer by its node and its key.
 fn consumer_names(
@@ -102,7 +91,6 @@ impl ReplicatedGroup {
         leveret_host::reached("a leader hands its notes over");
         leading.deferred.clear();
         leading.until_ms = u64::MAX;
-        leading.effects.allow_notes(|| true);
         let names = consumer_names(&leading.peers);
         let name_of = |queue, slot| names.get(&(queue, slot)).copied();
         let epoch = leading.epoch;
@@ -132,8 +120,7 @@ impl ReplicatedGroup {
 
     /// Adds counters to an entry that is due, so that they cost no commit of their own.
     pub(super) fn log_counters(&self, leading: &mut LeaderState, now_ms: u64) {
-        if leading.effects.allow_notes(|| self.store.keeps_notes())
-            && leading.is_due(now_ms)
+        if leading.is_due(now_ms)
             && leading
                 .machine
                 .log_counters(now_ms, &*self.store, &mut leading.effects)

@@ -189,7 +189,7 @@ impl ReplicatedGroup {
             .published(session.node, &builder, &leading.machine, now_ms);
         // The entry records which publishes were refused. Applying it notifies the session.
         let effects = &mut leading.effects;
-        self.store.allow_overhead(effects);
+        self.store.report_refused_references(effects);
         let outcome = leading
             .machine
             .admit(&mut builder, now_ms, &*self.store, effects);

@@ -353,7 +353,7 @@ impl EntryBuilder {
     }
 
     /// Clears the flag that [`EntryBuilder::count_overhead`] sets, and returns whether it was set.
-    pub(crate) fn take_counts_overhead(&mut self) -> bool {
+    pub fn take_counts_overhead(&mut self) -> bool {
         let counts = self.buf[1] & COUNTS_OVERHEAD != 0;
         self.buf[1] &= !COUNTS_OVERHEAD;
         counts

@@ -27,7 +27,7 @@ impl Machine {
         let mut outcome = Outcome::default();
         let is_mirrored = self.lead != Lead::Local;
         let (restores, has_keys) = (entry.take_restores(), !entry.keys.is_empty());
-        self.decide_on_overhead(entry, restores, effects);
+        self.decide_on_overhead(entry, restores);
         let meets_deletion = entry.queues().any(|id| self.is_refused_as_deleted(id));
         if meets_deletion {
             self.refuse_deleted(entry, &mut outcome);
@@ -109,14 +109,13 @@ impl Machine {
     /// Flags an entry whose messages count with their overhead. Restored messages keep the size
     /// that they had, unless their queue already counts.
     #[inline]
-    fn decide_on_overhead(&self, entry: &mut EntryBuilder, restores: bool, effects: &Effects) {
+    fn decide_on_overhead(&self, entry: &mut EntryBuilder, restores: bool) {
         let was_counted = entry.take_counts_overhead();
         let has_started = |id| {
             let queue = self.queues.get(&id);
             queue.is_some_and(|queue| queue.overhead.first_seq().is_some())
         };
-        if effects.counts_overhead && (!restores || was_counted || entry.queues().any(has_started))
-        {
+        if !restores || was_counted || entry.queues().any(has_started) {
             entry.count_overhead();
         }
     }

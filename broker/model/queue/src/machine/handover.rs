@@ -21,8 +21,6 @@ pub type ConsumerNames<'a> = &'a dyn Fn(QueueId, ConsumerSlot) -> Option<u64>;
 /// A group's state for the logging of notes.
 #[derive(Debug, Default)]
 pub(crate) struct NoteLog {
-    /// Every node that may read the log knows notes.
-    pub are_allowed: bool,
     /// The leader has logged its last notes.
     pub is_frozen: bool,
     /// The queues whose counters wait to be logged, and when the last ones were.
@@ -34,14 +32,6 @@ impl Effects {
     pub(crate) fn log_notes(&mut self, id: QueueId, records: &[u8]) {
         self.make_room();
         self.journal.notes(id, records);
-    }
-
-    /// Lets the machine log notes from the first call at which `has_feature` holds. Returns whether
-    /// it may.
-    #[inline]
-    pub fn allow_notes(&mut self, has_feature: impl FnOnce() -> bool) -> bool {
-        self.notes.are_allowed = self.notes.are_allowed || has_feature();
-        self.notes.are_allowed
     }
 }
 
@@ -61,7 +51,7 @@ impl Machine {
         report_hold(self.queues.keys().copied(), Hold::Paused);
     }
 
-    /// The notes of a standalone node's durable queues, for a checkpoint of data version 8 or later.
+    /// The notes of a standalone node's durable queues, for a checkpoint.
     pub fn notes(&self) -> GroupNotes {
         let kept = self
             .queues

@@ -121,8 +121,6 @@ pub struct Effects {
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
     pub(crate) notes: handover::NoteLog,
-    /// Every node that may read the log knows the count of [overhead](crate::overhead).
-    pub(crate) counts_overhead: bool,
     pub(crate) full_tables: crate::streams::tracking::FullTables,
     pub(crate) bounds: bounds::BoundLog,
     pub(crate) requeues: RequeueBudget,
@@ -156,14 +154,11 @@ impl Effects {
     /// Takes the entries to journal, in order. There are several only if a queue table filled up.
     pub fn take_journal(&mut self) -> impl Iterator<Item = EntryBuilder> {
         let last = (!self.journal.is_empty()).then(|| std::mem::take(&mut self.journal));
-        let keeps_watermark = self.notes.are_allowed;
         std::mem::take(&mut self.full)
             .into_iter()
             .chain(last)
-            .map(move |mut entry| {
-                if keeps_watermark {
-                    entry.keep_watermark();
-                }
+            .map(|mut entry| {
+                entry.keep_watermark();
                 entry
             })
     }

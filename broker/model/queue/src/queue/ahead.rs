@@ -82,15 +82,13 @@ impl Queue {
 
     /// Whether the log may mark single messages of this queue.
     #[inline]
-    fn uses_marks(&self, effects: &Effects) -> bool {
-        self.ahead.end != Seq::MAX && effects.notes.are_allowed
+    fn uses_marks(&self) -> bool {
+        self.ahead.end != Seq::MAX
     }
 
     /// Logs that a message and its successors may be delivered.
     pub(super) fn cover(&mut self, seq: Seq, ctx: &mut Ctx<'_>) {
-        match self.uses_marks(ctx.effects)
-            && (!self.ready.is_in_order() || self.ready.has_older(seq))
-        {
+        match self.uses_marks() && (!self.ready.is_in_order() || self.ready.has_older(seq)) {
             true => self.mark_ahead(Some(seq), ctx),
             false => self.keep_ahead(seq, ctx.now_ms, ctx.effects),
         }
@@ -100,7 +98,7 @@ impl Queue {
     #[inline]
     pub(super) fn stay_ahead(&mut self, ctx: &mut Ctx<'_>) {
         let mut reached = self.delivered_end;
-        if self.uses_marks(ctx.effects) {
+        if self.uses_marks() {
             if !self.ready.is_in_order() {
                 return self.mark_ahead(None, ctx);
             }
@@ -117,8 +115,7 @@ impl Queue {
     pub fn foresee(&mut self, now_ms: u64, effects: &mut Effects) {
         let last = self.next_seq.saturating_sub(1);
         // The watermark also passes the messages that wait for their keys.
-        let may_pass =
-            !self.uses_marks(effects) || self.ready.messages() <= self.unacked + *STEP.start();
+        let may_pass = !self.uses_marks() || self.ready.messages() <= self.unacked + *STEP.start();
         let is_next = self.ready.is_empty()
             || may_pass
                 && self

@@ -15,10 +15,6 @@ impl Message {
 }
 
 impl Queue {
-    fn keeps_amendments(&self, ctx: &Ctx<'_>) -> bool {
-        self.settings.count_deliveries && ctx.store.keeps_amendments()
-    }
-
     fn log_amendment(&self, seq: Seq, ctx: &mut Ctx<'_>) {
         if let Some(amendment) = self.amendments.as_ref().and_then(|all| all.get(seq)) {
             ctx.effects.journal.amended(self.id, seq, amendment);
@@ -48,7 +44,7 @@ impl Queue {
         count: fn(&mut QueueAmendments, Seq),
         ctx: &mut Ctx<'_>,
     ) {
-        if messages.is_empty() || !self.keeps_amendments(ctx) {
+        if messages.is_empty() || !self.settings.count_deliveries {
             return;
         }
         for hot in messages {
@@ -88,7 +84,7 @@ impl Queue {
 
     /// See [`crate::Machine::annotate`].
     pub fn annotate(&mut self, seq: Seq, annotations: &[u8], ctx: &mut Ctx<'_>) {
-        if !self.keeps_amendments(ctx) {
+        if !self.settings.count_deliveries {
             return;
         }
         let all = self.amendments.get_or_insert_default();

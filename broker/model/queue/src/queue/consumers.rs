@@ -111,8 +111,8 @@ impl Queue {
             return;
         }
         self.had_consumer = false;
-        // Creating the queue again clears the replicas' mark, since the version of amendments.
-        if self.use_recorded && ctx.store.keeps_amendments() {
+        // Creating the queue again clears the replicas' mark.
+        if self.use_recorded {
             self.use_recorded = false;
             ctx.effects
                 .created

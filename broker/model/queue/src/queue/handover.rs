@@ -254,12 +254,11 @@ impl Queue {
     /// Whether the log takes notes of this queue.
     #[inline]
     pub(super) fn logs_notes(&self, ctx: &Ctx<'_>) -> bool {
-        let is_in_log = if ctx.is_mirrored {
+        if ctx.is_mirrored {
             self.announced
         } else {
             self.settings.durable
-        };
-        is_in_log && ctx.effects.notes.are_allowed
+        }
     }
 
     /// Records the delivery of a message that has just left the ready list.

@@ -182,9 +182,7 @@ impl Queue {
             tokens.keys.set(digest, bucket, 0);
             ledger.emptiest = ledger.emptiest.max(bucket);
         }
-        if effects.notes.are_allowed {
-            effects.log_notes(self.id, &records::tokens(tokens, emptier, 0));
-        }
+        effects.log_notes(self.id, &records::tokens(tokens, emptier, 0));
         // The next run builds the key index again, from the ledger.
         (self.ready.dispatch, self.has_stale_rules) = (None, true);
     }

@@ -136,10 +136,6 @@ impl Store for Bounded<'_> {
         self.store.release(location, count);
     }
 
-    fn keeps_amendments(&self) -> bool {
-        self.store.keeps_amendments()
-    }
-
     fn clock(&self) -> crate::QueueClock {
         self.store.clock()
     }

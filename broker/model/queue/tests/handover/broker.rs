@@ -49,16 +49,12 @@ pub struct Broker {
     /// The first deliveries that had the redelivered flag.
     pub flagged_unseen: usize,
     pub commits: usize,
+    /// New entries lack the flag `COUNTS_OVERHEAD`, like those below data version 9.
+    pub omits_overhead: bool,
     /// A standalone node's checkpoint, the records after it, and how many of those survive.
     checkpoint: Vec<u8>,
     pub journal: Vec<(Arc<EntryBuf>, Location)>,
     pub synced: usize,
-}
-
-fn effects() -> Effects {
-    let mut effects = Effects::default();
-    effects.allow_notes(|| true);
-    effects
 }
 
 impl Broker {
@@ -66,7 +62,7 @@ impl Broker {
     pub fn new(kind: Kind, settings: Settings, rules: Rules) -> Broker {
         let mut broker = Broker {
             machine: Machine::new(0),
-            effects: effects(),
+            effects: Effects::default(),
             store: FakeStore::default(),
             replica: None,
             settings,
@@ -78,6 +74,7 @@ impl Broker {
             delivered: BTreeSet::new(),
             flagged_unseen: 0,
             commits: 0,
+            omits_overhead: false,
             checkpoint: checkpoint::encode(&[]),
             journal: Vec::new(),
             synced: 0,
@@ -223,6 +220,9 @@ impl Broker {
         let outcome = self
             .machine
             .admit(&mut entry, self.now_ms, &self.store, &mut self.effects);
+        if self.omits_overhead {
+            entry.take_counts_overhead();
+        }
         self.commit(Some(entry));
         self.receive();
         outcome.refused.is_empty()
@@ -326,7 +326,7 @@ impl Broker {
         let (replica, now_ms) = (Replica::decode(&stored.encode()).unwrap(), self.now_ms);
         assert_eq!(replica.digest(), stored.digest());
         self.machine = Machine::lead(0, &replica, [(Q, self.settings)], self.store.end(), now_ms);
-        (self.replica, self.effects) = (Some(replica), effects());
+        (self.replica, self.effects) = (Some(replica), Effects::default());
         self.machine.take_over(&mut self.effects);
         self.commit(None);
         for (member, slot) in self.members.iter_mut().rev() {
@@ -384,7 +384,7 @@ impl Broker {
     pub fn recover(&mut self, is_clean: bool) {
         let (states, mut sections) =
             checkpoint::decode_whole(&self.checkpoint, &mut |_| None).unwrap();
-        (self.machine, self.effects) = (Machine::new(0), effects());
+        (self.machine, self.effects) = (Machine::new(0), Effects::default());
         self.clients.clear();
         self.machine.create(Q, self.settings, self.now_ms);
         self.machine.restore_notes(&mut sections);

@@ -45,7 +45,7 @@ fn count_starts_with_the_finalize_and_survives_every_handover() {
             if step == finalize_at {
                 from = broker.machine.next_seq(Q).unwrap();
             }
-            broker.effects.allow_overhead(|| step >= finalize_at);
+            broker.omits_overhead = step < finalize_at;
             random_step(&mut broker, rng);
             if rng.once_in(40) {
                 let store = &broker.store;

@@ -79,7 +79,6 @@ impl QueueGroup {
         bounds.is_enabled = bounds.is_enabled
             || state.has_timers
                 && state.dropped_settles == DroppedSettles::None
-                && self.store.keeps_notes()
                 && journal.has_room(0);
         let wants_sync = std::mem::take(&mut bounds.wants_sync);
         if !bounds.entries.is_empty()

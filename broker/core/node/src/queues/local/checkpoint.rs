@@ -37,7 +37,7 @@ impl Reclaim for QueueGroup {
         );
         let (frozen, keys) = (state.machine.freeze(), state.machine.seen_keys());
         let amendments = state.machine.amendments();
-        let notes = self.store.keeps_notes().then(|| state.machine.notes());
+        let notes = state.machine.notes();
         let covers = state.log.journal().end();
         let next_index = state.log.next_index();
         drop((state, no_commit));
@@ -52,9 +52,7 @@ impl Reclaim for QueueGroup {
             let mut state = leveret_queue::checkpoint::encode_with(&queues, locate);
             leveret_queue::checkpoint::append_keys(&keys, &mut state);
             leveret_queue::checkpoint::append_amendments(&amendments, &mut state);
-            if let Some(notes) = &notes {
-                notes.append_section(&mut state);
-            }
+            notes.append_section(&mut state);
             state
         });
         Snapshot {

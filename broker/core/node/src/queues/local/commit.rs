@@ -87,7 +87,7 @@ impl QueueGroup {
             let mut guard = group.state.lock_for("transaction");
             let state = &mut *guard;
             let mut entry = part.entry.unwrap_or_default();
-            group.store.allow_overhead(&mut state.effects);
+            group.store.report_refused_references(&mut state.effects);
             let outcome =
                 state
                     .machine

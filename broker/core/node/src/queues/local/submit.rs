@@ -48,7 +48,7 @@ impl QueueGroup {
         }
         let state = &mut *guard;
         if let Some(mut entry) = submission.entry {
-            self.store.allow_overhead(&mut state.effects);
+            self.store.report_refused_references(&mut state.effects);
             let outcome = state
                 .machine
                 .admit(&mut entry, now_ms, &*self.store, &mut state.effects);

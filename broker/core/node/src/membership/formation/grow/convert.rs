@@ -159,9 +159,7 @@ fn queue_states(
             replica.adopt(id, max_priority, state);
             replica.adopt_keys(id, &keys);
             replica.adopt_amendments(id, &amendments);
-            if base.bodies().keeps_notes() {
-                machine.export_notes(id, replica);
-            }
+            machine.export_notes(id, replica);
         }
     }
     let states = groups.iter().map(|group| {
