@@ -44,11 +44,6 @@ pub struct Control {
 }
 
 impl Control {
-    /// The node.
-    pub fn node(&self) -> &Arc<Node> {
-        &self.node
-    }
-
     /// Runs a command. A long output blocks the calling task.
     pub async fn call(&self, request: Request) -> Reply {
         let origin = || Origin::new(Via::Cli, "leveret", "the node's process");

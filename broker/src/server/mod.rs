@@ -15,7 +15,7 @@ mod serve;
 mod signal;
 mod watchdog;
 
-pub use crate::logging;
+use crate::logging;
 pub(crate) use ephemeral::Ephemeral;
 pub use leveret_node::STOPPED;
 pub use leveret_transport::{dial, serve_stream};

@@ -265,24 +265,6 @@ impl FrameSender {
         }
     }
 
-    /// Queues a frame once the lane has capacity. Concurrent waiters are not ordered.
-    ///
-    /// # Errors
-    /// The connection is closed.
-    pub async fn send(&self, lane: Lane, frame: OutFrame) -> Result<(), SendError> {
-        let mut frame = Some(frame);
-        loop {
-            self.room(lane).await;
-            let Some(next) = frame.take() else {
-                return Ok(());
-            };
-            match self.try_send(lane, next.clone()) {
-                Err(SendError::Full) => frame = Some(next),
-                outcome => return outcome,
-            }
-        }
-    }
-
     /// The bytes queued in a lane, including those being written.
     pub(crate) fn waiting_bytes(&self, lane: Lane) -> usize {
         self.0.state.lock().queue(lane).bytes
@@ -563,7 +545,10 @@ mod tests {
             Err(SendError::Full)
         );
         let other = sender.clone();
-        let waits = tokio::spawn(async move { other.send(Lane::Bulk, frame(6, 2000)).await });
+        let waits = tokio::spawn(async move {
+            other.room(Lane::Bulk).await;
+            other.try_send(Lane::Bulk, frame(6, 2000))
+        });
         tokio::spawn(writer);
         let mut reader = FrameReader::new(read);
         let mut ids = Vec::new();
@@ -585,7 +570,10 @@ mod tests {
         let (sender, writer) = FrameSender::new(write, bounds);
         sender.try_send(Lane::Bulk, frame(1, 1000)).expect("room");
         let other = sender.clone();
-        let waits = tokio::spawn(async move { other.send(Lane::Bulk, frame(2, 0)).await });
+        let waits = tokio::spawn(async move {
+            other.room(Lane::Bulk).await;
+            other.try_send(Lane::Bulk, frame(2, 0))
+        });
         let writer = tokio::spawn(writer);
         drop(read);
         assert!(writer.await.expect("the task").is_err());

@@ -1,6 +1,6 @@
 //! Opens a store in which an idle group has lost its checkpoint.
 
-use leveret_bytes::features::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_storage::checkpoint;
 
 use super::*;

@@ -503,20 +503,10 @@ impl Journal {
     ///
     /// Returns whether any work was done. Does nothing if the journal has a writer thread.
     pub fn step(&self, force: bool) -> bool {
-        self.half_step(force, true)
-    }
-
-    /// Like [`Journal::step`], but stops before the sync. The records are reported as written, and
-    /// a crash may lose them until the next step syncs them.
-    pub fn write_step(&self, force: bool) -> bool {
-        self.half_step(force, false)
-    }
-
-    fn half_step(&self, force: bool, syncs: bool) -> bool {
         if self.writer_thread.is_some() {
             return false;
         }
-        let did = self.writer.lock().step(&self.shared, force, syncs);
+        let did = self.writer.lock().step(&self.shared, force);
         self.shared.supply.work();
         did
     }
@@ -825,7 +815,7 @@ impl Journal {
         self.shared.room.notify_all();
         self.wake_writer();
         if self.writer_thread.is_none() {
-            self.writer.lock().step(&self.shared, true, true);
+            self.writer.lock().step(&self.shared, true);
         }
         // Join the writer first, because it may need one more segment.
         let mut threads = std::mem::take(&mut *self.threads.lock()).into_iter();

@@ -203,11 +203,11 @@ impl Writer {
         true
     }
 
-    /// Runs one cycle without a thread. Writes the due records, or all if `force`, and syncs them
-    /// if `syncs`. Returns whether any work was done.
-    pub(super) fn step(&mut self, shared: &Shared, force: bool, syncs: bool) -> bool {
+    /// Runs one cycle without a thread. Writes the due records, or all if `force`, and syncs them.
+    /// Returns whether any work was done.
+    pub(super) fn step(&mut self, shared: &Shared, force: bool) -> bool {
         match self.next_work(shared, None, force) {
-            Work::Sleep(_) if force && syncs => {
+            Work::Sleep(_) if force => {
                 self.sync_watermark(shared);
                 false
             }
@@ -216,10 +216,7 @@ impl Writer {
                 batch,
                 sync_below,
                 closing,
-            } => {
-                let sync_below = if syncs { sync_below } else { Location::ZERO };
-                self.cycle(shared, batch, sync_below, closing)
-            }
+            } => self.cycle(shared, batch, sync_below, closing),
         }
     }
 

@@ -80,7 +80,7 @@ mod reader;
 mod references;
 mod relocate;
 mod reply;
-pub mod retries;
+mod retries;
 pub mod session;
 pub mod slices;
 mod staging;

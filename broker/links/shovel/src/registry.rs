@@ -85,13 +85,7 @@ impl Shovels {
         self.restart_requested.notified().await;
     }
 
-    /// The status of each shovel on this node.
-    pub fn list(&self) -> Vec<Status> {
-        let running = self.running.lock();
-        running.values().map(|r| r.status.lock().clone()).collect()
-    }
-
-    /// Like [`Shovels::list`], with the parameter from which each shovel was started.
+    /// The status of each shovel on this node, with the parameter from which it was started.
     pub fn list_with_parameters(&self) -> Vec<(Key, Value, Status)> {
         let running = self.running.lock();
         let all = running.iter();

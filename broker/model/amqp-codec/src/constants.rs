@@ -16,14 +16,6 @@ macro_rules! reply_codes {
             /// Every code, in ascending order.
             pub const ALL: &'static [ReplyCode] = &[$(ReplyCode::$variant,)*];
 
-            /// The code with this number, if AMQP 0-9-1 has one.
-            pub const fn from_u16(code: u16) -> Option<ReplyCode> {
-                match code {
-                    $($code => Some(ReplyCode::$variant),)*
-                    _ => None,
-                }
-            }
-
             /// The name that starts a reply text, such as `NOT_FOUND`.
             pub const fn name(self) -> &'static str {
                 match self {
@@ -111,14 +103,6 @@ impl ReplyCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn numbers_and_variants_agree() {
-        for &code in ReplyCode::ALL {
-            assert_eq!(ReplyCode::from_u16(code.code()), Some(code));
-        }
-        assert_eq!(ReplyCode::from_u16(42), None);
-    }
 
     #[test]
     fn texts_are_bounded_like_rabbitmqs() {

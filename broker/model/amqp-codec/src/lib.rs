@@ -6,13 +6,13 @@
 //!
 //! - [`frame`]: the protocol header and the frame envelope.
 //! - [`method`]: every class and method as a struct, and [`Method`] over all.
-//! - [`publish`] and [`content`]: what a published message arrives as,
+//! - `publish` and [`content`]: what a published message arrives as,
 //!   borrowed from the receive buffer.
 //! - [`properties`]: the basic properties, raw, owned and rewritten.
 //! - [`field_table`]: tables and arrays of typed values.
 //! - [`encode`]: whole deliveries, returns and acknowledgements, written
 //!   straight into an output buffer.
-//! - [`constants`]: reply codes.
+//! - `constants`: reply codes.
 //!
 //! Invariants: no input makes a function panic; every length is checked
 //! against the bytes that are there before anything is allocated for it;
@@ -23,7 +23,7 @@
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-pub mod constants;
+mod constants;
 pub mod content;
 pub mod encode;
 pub mod field_table;
@@ -31,7 +31,7 @@ pub mod frame;
 pub mod fuzzing;
 pub mod method;
 pub mod properties;
-pub mod publish;
+mod publish;
 mod short_str;
 mod terms;
 mod wire;

@@ -1,7 +1,7 @@
 //! The configuration of a node: `rabbitmq.conf`, read, checked and typed.
 //!
 //! A node combines its files, those of Erlang terms included, with the environment before it starts
-//! anything else. The keys, their meanings and the fields that they set are one table, [`keys`]; the
+//! anything else. The keys, their meanings and the fields that they set are one table, `keys`; the
 //! page `docs/reference/configuration.md` is generated from it.
 //!
 //! A node gets its [`Config`] from [`Config::for_server`] or [`Config::for_rabbitmq_server`].
@@ -29,7 +29,7 @@ pub mod fuzzing;
 mod http;
 mod ignored;
 mod inactive;
-pub mod keys;
+mod keys;
 mod kind;
 mod limits;
 mod load;
@@ -43,7 +43,7 @@ mod plugins;
 mod protocol;
 mod protocols;
 mod queues;
-pub mod reader;
+mod reader;
 mod report;
 mod restrictions;
 mod sources;

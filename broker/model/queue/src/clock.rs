@@ -43,7 +43,7 @@ impl QueueClock {
 
     /// The latest steady time that a queue time can stand for.
     #[inline]
-    pub(crate) fn to_steady(&self, queue_ms: u64) -> u64 {
+    pub(crate) fn to_steady(self, queue_ms: u64) -> u64 {
         let steady_ms = queue_ms.saturating_add_signed(self.shift_ms.saturating_neg());
         match steady_ms < self.started_ms {
             true => steady_ms.saturating_add(self.doubt_ms),

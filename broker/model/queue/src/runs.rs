@@ -303,34 +303,6 @@ impl RunSet {
         unpacked.chain(packed).sum()
     }
 
-    /// Like [`RunSet::iter`], but every block that it passes keeps an unpacked copy of its runs,
-    /// 24 bytes each, until the block is dropped.
-    pub fn runs(&self) -> impl DoubleEndedIterator<Item = &Run> + ExactSizeIterator {
-        let (front, recent) = self.unpacked();
-        let packed = self.blocks().flat_map(|block| block.cached_runs());
-        let runs: Vec<&Run> = front.iter().chain(packed).chain(recent).collect();
-        runs.into_iter()
-    }
-
-    /// Like [`RunSet::first`], at the memory cost of [`RunSet::find`].
-    pub fn front(&self) -> Option<&Run> {
-        self.find(self.first_seq()?)
-    }
-
-    /// Like [`RunSet::get`], but the run's block keeps an unpacked copy of its runs.
-    pub fn find(&self, seq: Seq) -> Option<&Run> {
-        let Older { front, blocks } = self.older();
-        let packed = || {
-            let runs = blocks
-                .get(blocks.partition_point(|block| block.end() <= seq))?
-                .cached_runs();
-            runs.get(runs.partition_point(|run| run.end() <= seq))
-        };
-        let next = plain::next_from(front, seq).or_else(packed);
-        let next = next.or_else(|| plain::next_from(&self.recent, seq));
-        next.filter(|run| run.first <= seq)
-    }
-
     /// Appends a message, or inserts it in order if it is not the last (after a relocation).
     pub fn insert(&mut self, seq: Seq, location: Location) {
         self.insert_behind(seq, location, Location::START);

@@ -75,11 +75,6 @@ impl QueueState {
         self.levels.iter().find_map(|level| level.get(seq))
     }
 
-    /// Like [`QueueState::get`], at the memory cost of [`RunSet::find`].
-    pub fn find(&self, seq: Seq) -> Option<&crate::Run> {
-        self.levels.iter().find_map(|level| level.find(seq))
-    }
-
     /// Consumes a sequence number, whether or not its message is kept. Returns `false` if it was
     /// already used.
     fn use_up(&mut self, seq: Seq) -> bool {

@@ -250,8 +250,10 @@ fn full_index_stops_growing_and_still_serves_every_message() {
 
 #[test]
 fn rate_allows_a_burst_of_one_second_and_none_after_a_restart() {
-    let mut rules = Rules::default();
-    rules.rate = Some(Rate::per_second(2.5));
+    let rules = Rules {
+        rate: Some(Rate::per_second(2.5)),
+        ..Rules::default()
+    };
     let mut it = Keyed::new(durable(), rules);
     it.put("......");
     it.after(60_000);

@@ -178,7 +178,7 @@ impl Group {
 
     fn live(&self) -> Vec<Seq> {
         let state = self.replica.queue(Q).expect("there");
-        let runs = state.levels.iter().flat_map(|level| level.runs());
+        let runs = state.levels.iter().flat_map(|level| level.iter());
         runs.flat_map(|run| run.first..run.end()).collect()
     }
 }

@@ -75,7 +75,7 @@ fn created() -> Replica {
 
 fn live(replica: &Replica, queue: QueueId) -> Vec<Seq> {
     let levels = replica.queue(queue).into_iter().flat_map(|q| &q.levels);
-    let runs = levels.flat_map(|level| level.runs());
+    let runs = levels.flat_map(|level| level.iter());
     let mut seqs: Vec<Seq> = runs.flat_map(|run| run.first..run.end()).collect();
     seqs.sort_unstable();
     seqs
@@ -510,10 +510,10 @@ impl Mirror {
     }
 
     fn relocate(&mut self, seq: Seq) {
-        let run = *self
+        let run = self
             .replica
             .queue(Q)
-            .and_then(|q| q.find(seq))
+            .and_then(|q| q.get(seq))
             .expect("live");
         let mut found = Vec::new();
         let read = self.store.read(Q, seq, 1, run.location, 1, &mut found);

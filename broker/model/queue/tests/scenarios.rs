@@ -66,7 +66,7 @@ fn moved_messages_between_new_ones_are_all_found() {
     node.publish_ids(Q, 0..150, true);
     for seq in 139..=150u64 {
         let snapshot = node.machine.snapshot();
-        let run = snapshot[0].1.levels[0].find(seq).copied().expect("alive");
+        let run = snapshot[0].1.levels[0].get(seq).expect("alive");
         assert!(run.location.is_journaled());
         let record = node.log[seq as usize - 1].1.clone();
         let (_, moved) = common::messages_of(&record, Q).remove(0);
@@ -178,7 +178,7 @@ fn relocating_many_unacked_messages_is_fast() {
     }
     let took = start.elapsed();
     let (_, state) = node.machine.snapshot().remove(0);
-    assert!(state.levels[0].runs().all(|run| run.location == to));
+    assert!(state.levels[0].iter().all(|run| run.location == to));
     common::report_duration("relocation of a backlog", took, 5.0);
 }
 

@@ -226,7 +226,7 @@ impl<'a> Search<'a> {
 }
 
 /// The queues whose last consumers left when a node became absent, with that node's name.
-fn orphaned<'a>(facts: &'a Facts) -> HashMap<(&'a str, &'a str), &'a str> {
+fn orphaned(facts: &Facts) -> HashMap<(&str, &str), &str> {
     let mut orphaned = HashMap::new();
     for node in absent(facts) {
         let absent_ms = facts.absent_ms.get(&node.name).copied().unwrap_or(0);

@@ -78,11 +78,9 @@ pub fn ending(mut all: Vec<CertificateEnd>, until_ms: u64) -> Vec<CertificateEnd
 /// A node's entry among `all`. Without one, its own alarms are taken to block its publishers.
 pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondition {
     let found = all.into_iter().find(|one| one.name == node.name);
-    found.unwrap_or_else(|| {
-        let mut condition = NodeCondition::default();
-        condition.publishers_blocked =
-            node.alarms.memory || node.alarms.disk || node.alarms.minority;
-        condition
+    found.unwrap_or_else(|| NodeCondition {
+        publishers_blocked: node.alarms.memory || node.alarms.disk || node.alarms.minority,
+        ..NodeCondition::default()
     })
 }
 

@@ -6,7 +6,7 @@
 //!
 //! The server calls [`Http::serve`] once per connection. The module `operations`, which the CLI
 //! shares, changes users, virtual hosts, policies and parameters. Queues, exchanges, bindings and
-//! messages go through an in-process connection ([`amqp`]) as the requesting user, so permissions,
+//! messages go through an in-process connection (`amqp`) as the requesting user, so permissions,
 //! equivalence checks and error texts are the same as for any client.
 //!
 //! Invariants: a change is acknowledged once it is durable. A body is at most
@@ -19,7 +19,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-pub mod amqp;
+mod amqp;
 mod api;
 mod audit;
 mod call;
@@ -31,7 +31,7 @@ mod json;
 mod list;
 mod listed;
 mod login;
-pub mod metrics;
+mod metrics;
 mod openapi;
 mod operations;
 mod page;

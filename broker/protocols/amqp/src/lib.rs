@@ -8,5 +8,5 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
-pub mod channel;
+mod channel;
 pub mod connection;

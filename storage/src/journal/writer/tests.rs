@@ -12,7 +12,7 @@ fn write(journal: &Journal, bytes: u32, sync: bool) -> Location {
         .append(RecordKind::Entry, 0, 1, 1, 0, payload, sync)
         .unwrap();
     journal.write_soon();
-    journal.writer.lock().step(&journal.shared, false, true);
+    journal.writer.lock().step(&journal.shared, false);
     journal.end()
 }
 

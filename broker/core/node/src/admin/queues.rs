@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leveret_topology::{Command, DeleteQueue, QueueInfo, Refusal};
 
-use super::{Admin, AdminError, GroupCheck};
+use super::{Admin, AdminError};
 use crate::clients::pending_reply::Answer;
 
 /// How long `rebalance` waits for leadership transfers. Balancing continues in the background.

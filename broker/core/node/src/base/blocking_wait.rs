@@ -21,9 +21,3 @@ pub(crate) fn await_cluster(mut is_done: impl FnMut() -> bool) -> Result<(), NoM
     }
     Ok(())
 }
-
-impl From<NoMajority> for String {
-    fn from(error: NoMajority) -> String {
-        error.to_string()
-    }
-}

@@ -45,14 +45,8 @@ impl EntrySink for Transaction {
 }
 
 impl Transaction {
-    /// Adds a routed message. Returns `false` if the transaction would address more queues than one
-    /// entry can hold.
-    #[must_use]
-    pub fn publish(&mut self, queues: &[Arc<QueueInfo>], message: &NewMessage<'_>) -> bool {
-        self.publish_checked(queues, None, message)
-    }
-
-    /// Like [`Transaction::publish`], with the route's checks for duplicates.
+    /// Adds a routed message, with the route's checks for duplicates. Returns `false` if the
+    /// transaction would address more queues than one entry can hold.
     #[must_use]
     pub(crate) fn publish_checked(
         &mut self,

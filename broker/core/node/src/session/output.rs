@@ -91,23 +91,14 @@ impl Output {
     }
 
     /// Records that `count` more bytes are written, and releases them.
-    pub fn advance(&mut self, count: usize) {
+    #[cfg(test)]
+    fn advance(&mut self, count: usize) {
         self.progress.advance(&mut self.buffer, count);
     }
 
     /// Drops everything that is not written.
     pub fn discard(&mut self) {
         *self = Output::default();
-    }
-
-    /// Frees the buffers if they are empty.
-    pub fn free(&mut self) {
-        self.progress.free(&mut self.buffer);
-    }
-
-    /// The allocated bytes, without shared bodies.
-    pub fn capacity(&self) -> usize {
-        self.buffer.capacity()
     }
 }
 

@@ -78,13 +78,6 @@ impl Copies {
         }
     }
 
-    /// Reports the messages from `first` on as unreadable, because the replica never received them.
-    /// It could only get them from the others, so it must not keep their loss from being noticed.
-    pub fn add_missing(&mut self, first: Seq) {
-        let listed = self.unreadable.last().map_or(0, |range| range.end);
-        self.add_unreadable(first.max(listed)..self.end);
-    }
-
     /// The messages that every one of `answers` reports as unreadable.
     pub fn unreadable_in_all(answers: &[Copies]) -> Vec<Range<Seq>> {
         let intersect = |ours: Vec<Range<Seq>>, theirs: Vec<Range<Seq>>| {

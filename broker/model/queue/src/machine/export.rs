@@ -107,14 +107,6 @@ impl Machine {
         all
     }
 
-    /// An estimate of the bytes of the journaled messages, counted once for each queue.
-    pub fn journaled_bytes(&self) -> u64 {
-        self.queues
-            .values()
-            .map(crate::table::Tracked::backlog_bytes)
-            .sum()
-    }
-
     /// An estimate of the bytes that [`Machine::export`] appends for all queues.
     pub fn unjournaled_bytes(&self) -> u64 {
         let bytes = self.queues.values().map(|queue| {

@@ -213,7 +213,7 @@ impl Machine {
         {
             if let Some(queue) = self.queues.get_mut(&slot.queue) {
                 queue.foresee(now_ms, effects);
-                if let Some((lowest, marks)) = queue.urgent_from(effects) {
+                if let Some((lowest, marks)) = queue.urgent_from() {
                     urgent.insert(at, (slot.queue, slot.seq_first, lowest, marks));
                 }
             }

@@ -7,8 +7,7 @@ use super::{Effects, GetResult, Lead, MOVED_AT_ONCE, Machine};
 use crate::account::Reason;
 use crate::history::{Event, report};
 use crate::{
-    ConsumerSlot, ConsumerSpec, DeadReason, Limiter, Location, QueueId, Seq, Standing, Store,
-    Waiter,
+    ConsumerSlot, ConsumerSpec, DeadReason, Limiter, QueueId, Seq, Standing, Store, Waiter,
 };
 
 impl Machine {

@@ -270,7 +270,7 @@ impl Queue {
         }
         self.delivered
             .insert(seq, self.reserved.is_none() && !self.ready.has_older(seq));
-        self.use_forecast(seq, ctx);
+        self.use_forecast(seq);
         if self.ready.dispatch.is_some() {
             self.note_spent(seq, ctx);
         }

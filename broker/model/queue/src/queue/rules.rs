@@ -263,7 +263,7 @@ impl Queue {
         };
         if is_settled && ctx.is_mirrored && index.hold_until_commit(seq) {
             // The mark of the key's next message commits together with this settle.
-            self.mark_blocked_by(seq, ctx);
+            self.mark_blocked_by(seq);
             return true;
         }
         index.remove(seq);

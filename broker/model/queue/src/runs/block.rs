@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use smallvec::SmallVec;
 
@@ -121,7 +121,6 @@ pub struct Block {
     /// Pairs of integers: the distance from the previous segment, and the number of messages.
     segments: Box<[u8]>,
     data: Mutex<(Data, Charge)>,
-    cached_runs: OnceLock<Box<[Run]>>,
     /// How often [`Block::is_ready`] has found the bytes on disk only.
     misses: AtomicU32,
 }
@@ -197,7 +196,6 @@ impl Packer {
             previous: self.previous,
             segments: self.bytes.as_slice().into(),
             data: Mutex::new((data.clone(), Charge::new(Area::Index, 0))),
-            cached_runs: OnceLock::new(),
             misses: AtomicU32::new(0),
         };
         block.set_data(data);
@@ -293,11 +291,6 @@ impl Block {
     pub(crate) fn runs(&self) -> impl Iterator<Item = Run> + use<> {
         let (bytes, mut at, mut previous) = (self.bytes(), 0, Previous::START);
         std::iter::from_fn(move || previous.decode(&bytes, &mut at))
-    }
-
-    /// Decodes the runs and keeps them, for the methods of a set that return references.
-    pub(super) fn cached_runs(&self) -> &[Run] {
-        self.cached_runs.get_or_init(|| self.runs().collect())
     }
 
     fn data(&self) -> MutexGuard<'_, (Data, Charge)> {

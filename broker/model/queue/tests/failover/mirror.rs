@@ -104,10 +104,10 @@ impl Mirror {
             if !rng.once_in(4) {
                 continue;
             }
-            let run = *self
+            let run = self
                 .replica
                 .queue(id)
-                .and_then(|q| q.find(seq))
+                .and_then(|q| q.get(seq))
                 .ok_or("gone")?;
             let mut found = Vec::new();
             let read = self.store.read(id, seq, 1, run.location, 1, &mut found);
@@ -125,7 +125,7 @@ impl Mirror {
     pub fn live(&self) -> Vec<(QueueId, Seq)> {
         let mut live = Vec::new();
         for (id, state) in self.replica.queues() {
-            for run in state.levels.iter().flat_map(|level| level.runs()) {
+            for run in state.levels.iter().flat_map(|level| level.iter()) {
                 live.extend((run.first..run.end()).map(|seq| (id, seq)));
             }
         }

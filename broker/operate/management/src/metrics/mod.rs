@@ -70,12 +70,8 @@ const PARTS: QueueParts = QueueParts {
     ..QueueParts::ALL
 };
 
-/// Renders all metrics of a scope.
-pub fn write(api: &Api, scope: Scope, query: &[(String, String)]) -> String {
-    pieces(api, scope, query, None).collect()
-}
-
-/// The same in pieces. The series of single objects are rendered as they are taken.
+/// Renders all metrics of a scope, in pieces. The series of single objects are rendered as they
+/// are taken.
 pub(crate) fn pieces(
     api: &Api,
     scope: Scope,

@@ -587,16 +587,8 @@ impl Flow {
         }
     }
 
-    /// Adds the buffered counts to the shared statistics. Called at the end of a poll.
-    pub fn flush(&mut self) {
-        if self.take_stats().is_some()
-            && let Some(by_type) = &mut self.by_type
-        {
-            by_type.clear();
-        }
-    }
-
-    /// Like [`Flow::flush`], and adds the counts by queue type to the node's `counters`.
+    /// Adds the buffered counts to the shared statistics, and those by queue type to the node's
+    /// `counters`. Called at the end of a poll.
     pub(crate) fn flush_to(&mut self, counters: &Counters, now_ms: u64) {
         if let Some(stats) = self.take_stats() {
             self.totals.set_active(now_ms);

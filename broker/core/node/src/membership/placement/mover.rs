@@ -238,8 +238,10 @@ mod tests {
 
     #[test]
     fn absence_counts_from_the_last_time_that_the_node_went_down() {
-        let mut settings = PlacementSettings::default();
-        settings.replace_after_ms = Some(60_000);
+        let settings = PlacementSettings {
+            replace_after_ms: Some(60_000),
+            ..PlacementSettings::default()
+        };
         let (mut mover, mut topology) = (Mover::new(settings), Topology::new());
         let (node, boot) = (2, 1);
         let down = Command::NodeDown(NodeDown { node, boot });

@@ -62,8 +62,10 @@ impl Upgrade {
         };
         let members: Vec<_> = self.base.topology().nodes().cloned().collect();
         let version_of = |id: u64, name: &str| {
-            let mut version = NodeVersion::default();
-            version.name = name.to_owned();
+            let mut version = NodeVersion {
+                name: name.to_owned(),
+                ..NodeVersion::default()
+            };
             let peers = rpc.peers();
             if let Some(release) = peers.release(id) {
                 let (state, process) = peers.state(id);

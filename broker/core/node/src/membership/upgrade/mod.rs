@@ -65,8 +65,7 @@ fn report(cluster_version: Version, nodes: Vec<NodeVersion>) -> VersionReport {
     let is_finalizing = nodes.iter().any(|n| n.data_version > Some(cluster_version));
     let finalize_due = finalize_target(&nodes) > cluster_version;
     let obstacles = obstacles(&nodes);
-    let mut report = VersionReport::default();
-    report.upgrade_status = if cluster_version >= NEWEST {
+    let upgrade_status = if cluster_version >= NEWEST {
         "No upgrade is in progress".to_owned()
     } else if is_finalizing && finalize_due {
         "The upgrade is being finalized, and no node can be rolled back".to_owned()
@@ -79,11 +78,13 @@ fn report(cluster_version: Version, nodes: Vec<NodeVersion>) -> VersionReport {
     } else {
         format!("The upgrade cannot be finalized yet: {obstacles}")
     };
-    report.cluster_version = cluster_version;
-    report.newest_version = NEWEST;
-    report.finalize_due = finalize_due;
-    report.nodes = nodes;
-    report
+    VersionReport {
+        upgrade_status,
+        cluster_version,
+        newest_version: NEWEST,
+        finalize_due,
+        nodes,
+    }
 }
 
 /// Why the cluster version was not raised.
@@ -178,13 +179,13 @@ impl Upgrade {
     }
 
     fn own_version(&self) -> NodeVersion {
-        let mut own = NodeVersion::default();
-        own.name = self.base.name().to_owned();
-        own.running = true;
-        own.build = Some(build().to_owned());
-        own.data_version = Some(self.base.store.data_version());
-        own.newest_version = Some(NEWEST);
-        own
+        NodeVersion {
+            name: self.base.name().to_owned(),
+            running: true,
+            build: Some(build().to_owned()),
+            data_version: Some(self.base.store.data_version()),
+            newest_version: Some(NEWEST),
+        }
     }
 
     /// Stores a higher data version. Blocks.
@@ -207,13 +208,13 @@ mod tests {
     use super::*;
 
     fn node(name: &str, running: bool, (min, max): (Version, Version)) -> NodeVersion {
-        let mut node = NodeVersion::default();
-        node.name = name.to_owned();
-        node.running = running;
-        node.build = Some(format!("0.{max}.0"));
-        node.data_version = Some(min);
-        node.newest_version = Some(max);
-        node
+        NodeVersion {
+            name: name.to_owned(),
+            running,
+            build: Some(format!("0.{max}.0")),
+            data_version: Some(min),
+            newest_version: Some(max),
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Read-only queries of a local group: counts, stats snapshots, peeks and captures for backups.
 
 use leveret_queue::capture::QueueCapture;
-use leveret_queue::{ConsumerView, GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
+use leveret_queue::{GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
 
 use super::QueueGroup;
 
@@ -32,16 +32,6 @@ impl QueueGroup {
     pub(crate) fn lock_for_capture(&self) -> impl Fn(QueueId) -> Option<QueueCapture> {
         let state = self.state.lock();
         move |id| state.machine.capture(id)
-    }
-
-    /// The consumers of all queues.
-    pub fn consumers(&self) -> Vec<(QueueId, ConsumerView)> {
-        let state = self.state.lock();
-        let mut all = Vec::new();
-        for queue in state.machine.queues() {
-            all.extend(queue.consumers().map(|view| (queue.id(), view)));
-        }
-        all
     }
 
     /// The numbers of ready messages and consumers of a queue, for `queue.declare-ok`.

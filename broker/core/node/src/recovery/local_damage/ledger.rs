@@ -46,9 +46,10 @@ pub(super) struct Ledger {
 
 /// A loss that is not that of one known queue.
 pub(super) fn general_loss(cause: String) -> Loss {
-    let mut loss = Loss::default();
-    loss.cause = cause;
-    loss
+    Loss {
+        cause,
+        ..Loss::default()
+    }
 }
 
 /// The loss of a queue's messages with the numbers in these sorted ranges.

@@ -232,13 +232,12 @@ pub(crate) fn conditions(base: &Base, degraded: Option<&DegradedNodes>) -> Vec<N
     let alarms = base.alarms();
     let is_contained = alarms.is_contained();
     let blocks_all = alarms.is_raised() && !is_contained;
-    let condition = |name: String, memory: bool, disk: bool, slow: Slowness| {
-        let mut condition = NodeCondition::default();
-        condition.name = name;
-        condition.publishers_blocked = memory || blocks_all;
-        condition.replicas_paused = (memory || disk) && is_contained;
-        (condition.slow_disk, condition.slow_link) = (slow.disk, slow.link);
-        condition
+    let condition = |name: String, memory: bool, disk: bool, slow: Slowness| NodeCondition {
+        name,
+        publishers_blocked: memory || blocks_all,
+        replicas_paused: (memory || disk) && is_contained,
+        slow_disk: slow.disk,
+        slow_link: slow.link,
     };
     let slowness = degraded.map(|it| it.latencies.slowness(it.groups.id()));
     let (name, slowness) = (base.name().to_owned(), slowness.unwrap_or_default());

@@ -208,14 +208,17 @@ impl Majorities {
             METADATA_GROUP => self.groups.proposals().leader().map(|leader| leader.node),
             _ => self.leader_id(group),
         };
-        let mut condition = GroupCondition::default();
-        condition.group = group;
-        condition.has_majority = is_majority(&voters, up);
-        let leader = leader.filter(|id| up.contains(id) && condition.has_majority);
-        condition.leader = leader.map(|id| self.rpc.name_of(id));
-        condition.voters = names(&voters);
-        condition.unreachable = names(&(&voters - up));
-        condition.publishers_blocked = self.base.alarms().groups.contains(group);
+        let has_majority = is_majority(&voters, up);
+        let leader = leader.filter(|id| up.contains(id) && has_majority);
+        let mut condition = GroupCondition {
+            group,
+            has_majority,
+            leader: leader.map(|id| self.rpc.name_of(id)),
+            voters: names(&voters),
+            unreachable: names(&(&voters - up)),
+            publishers_blocked: self.base.alarms().groups.contains(group),
+            ..GroupCondition::default()
+        };
         let placed = self.base.topology().placed_group(group).cloned();
         if let Some(placed) = placed {
             condition.replicas_asked = Some(placed.class.count);

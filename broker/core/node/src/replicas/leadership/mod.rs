@@ -26,7 +26,6 @@ use crate::replicas::groups::{Groups, Holders, Mirrored};
 use crate::replicas::leadership::balance::TransferHistory;
 use crate::replicas::rpc::PeerRpc;
 
-pub(crate) use balance::RebalanceError;
 pub(crate) use roles::Roles;
 
 /// Poll interval for conditions that should hold soon.

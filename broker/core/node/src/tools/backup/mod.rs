@@ -63,9 +63,3 @@ pub enum BackupError {
     #[error(transparent)]
     Journal(#[from] leveret_storage::AppendError),
 }
-
-impl From<BackupError> for String {
-    fn from(error: BackupError) -> String {
-        error.to_string()
-    }
-}

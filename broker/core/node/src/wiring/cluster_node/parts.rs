@@ -11,13 +11,12 @@ use crate::queues::transport::Endpoints;
 use crate::recovery::peer_repair::Repair;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
+use crate::replicas::groups::Groups;
 use crate::replicas::groups::directory::Directory;
-use crate::replicas::groups::{Groups, Holders};
 use crate::replicas::leadership::Leadership;
 use crate::replicas::lease::Leases;
 use crate::replicas::mode::ClusterParts;
 use crate::replicas::peer_clocks::PeerClocks;
-use crate::replicas::rpc::PeerRpc;
 use crate::session::Sessions;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::{QueueReports, Upgrade};
@@ -58,11 +57,6 @@ impl ClusterNode {
     /// This node's identity and the addresses of the members.
     pub fn directory(&self) -> &Arc<Directory> {
         &self.parts.directory
-    }
-
-    /// Which nodes hold and may lead each group.
-    pub fn holders(&self) -> &Arc<Holders> {
-        &self.parts.holders
     }
 
     /// Which nodes are reachable.

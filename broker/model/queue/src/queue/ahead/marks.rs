@@ -102,18 +102,18 @@ impl Queue {
 
     /// Counts a delivery against the forecast.
     #[inline]
-    pub(in crate::queue) fn use_forecast(&mut self, seq: Seq, ctx: &Ctx<'_>) {
+    pub(in crate::queue) fn use_forecast(&mut self, seq: Seq) {
         if let Some(marks) = &mut self.ahead.marks {
             marks.deliveries += 1;
             if self.ready.key_index().is_some_and(KeyIndex::has_windows) {
-                self.mark_blocked_by(seq, ctx);
+                self.mark_blocked_by(seq);
             }
         }
     }
 
     /// Marks the messages that follow `seq` once its key is free. A forecast omits them.
-    pub(in crate::queue) fn mark_blocked_by(&mut self, seq: Seq, ctx: &Ctx<'_>) {
-        if self.uses_marks(ctx.effects)
+    pub(in crate::queue) fn mark_blocked_by(&mut self, seq: Seq) {
+        if self.uses_marks()
             && let Some(index) = self.ready.key_index()
         {
             index
@@ -140,12 +140,12 @@ impl Queue {
     /// In a steady flow of urgent messages the next one would otherwise always wait for its mark,
     /// and the backlog behind it would never move.
     #[inline]
-    pub fn urgent_from(&self, effects: &Effects) -> Option<(u8, u64)> {
+    pub fn urgent_from(&self) -> Option<(u8, u64)> {
         let max_priority = self.settings.max_priority;
         if max_priority == 0
             || self.ready.is_empty()
             || self.consumers.attached == 0
-            || !self.uses_marks(effects)
+            || !self.uses_marks()
         {
             return None;
         }

@@ -12,7 +12,7 @@ use crate::random_commands::commands::Command;
 
 /// Checks that each run's messages lie within its span, in order.
 fn runs_lead_to(live: &Live, id: QueueId, state: &QueueState) -> Result<(), String> {
-    for run in state.levels.iter().flat_map(|l| l.runs()) {
+    for run in state.levels.iter().flat_map(|l| l.iter()) {
         let mut last = run.location;
         for seq in run.first..run.end() {
             let place = live.get(&id).and_then(|q| q.get(&seq));
@@ -124,7 +124,7 @@ impl World {
             let kept: BTreeSet<Seq> = state
                 .levels
                 .iter()
-                .flat_map(|l| l.runs())
+                .flat_map(|l| l.iter())
                 .flat_map(|r| r.first..r.end())
                 .collect();
             if !kept.iter().eq(wanted.keys()) {

@@ -72,15 +72,6 @@ impl StreamPublisher {
         &self.route[0]
     }
 
-    /// Whether the stream has been deleted. Another one may have its name.
-    pub fn is_deleted(&self, client: &ClientSession) -> bool {
-        client
-            .base
-            .topology()
-            .queue_by_id(self.stream().id)
-            .is_none()
-    }
-
     /// Checks that the publisher may still publish. Call it before each publish.
     #[inline]
     pub fn prepare(&mut self, client: &mut ClientSession) -> Result<(), Fault> {
