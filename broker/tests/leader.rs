@@ -291,6 +291,13 @@ impl Group {
         }
     }
 
+    /// Lets the messages of [`DELAY`] expire. Their dead letters wait for a committed horizon.
+    fn expires_messages(&self) {
+        self.group.tick(NOW_MS + TTL_MS);
+        self.commit();
+        self.group.tick(NOW_MS + TTL_MS);
+    }
+
     fn commit_these(&self, proposed: Vec<Bytes>) {
         for payload in proposed {
             let mut index = self.index.lock();
@@ -1308,7 +1315,7 @@ fn next_leader_makes_no_dead_letter_in_a_queue_that_is_being_deleted() {
         group.claims(client, 0, Vec::new());
         group.publishes_to(DELAY, client, 1);
         group.commit();
-        group.group.tick(NOW_MS + TTL_MS);
+        group.expires_messages();
         assert_eq!(group.world.dead.lock().is_empty(), is_deleted);
     }
 }
@@ -1908,7 +1915,7 @@ fn no_dead_letter_leaves_without_a_leader_lease() {
         group.publishes_to(DELAY, publisher, 1);
         group.commit();
         group.world.lacks_lease.store(true, Ordering::Relaxed);
-        group.group.tick(NOW_MS + TTL_MS);
+        group.expires_messages();
         assert!(group.world.dead.lock().is_empty());
         if is_deposed {
             group.group.step_down();

@@ -44,7 +44,8 @@ impl Group {
         group
     }
 
-    /// Calls the machine and commits its settles.
+    /// Calls the machine and commits its entries. The effects include the dead letters that waited
+    /// for that commit.
     fn call<R>(
         &mut self,
         f: impl FnOnce(&mut Machine, u64, &FakeStore, &mut Effects) -> R,
@@ -57,9 +58,9 @@ impl Group {
         for (queue, levels) in &effects.created {
             batch.create(*queue, *levels);
         }
-        batch.own(std::mem::take(&mut effects.journal));
+        effects.take_journal().for_each(|entry| batch.own(entry));
         if !batch.is_empty() {
-            self.commit(batch);
+            effects.dead.extend(self.commit_counted(batch, None).dead);
         }
         (result, effects)
     }
@@ -68,14 +69,14 @@ impl Group {
         self.commit_counted(batch, None);
     }
 
-    fn commit_counted(&mut self, batch: BatchBuilder, gauge: Option<Arc<MemoryGauge>>) {
+    fn commit_counted(&mut self, batch: BatchBuilder, gauge: Option<Arc<MemoryGauge>>) -> Effects {
         let payload = batch.finish(gauge);
         let (at, _) = self.store.append(&payload);
         let applied = self.replica.apply(&payload, at, Location::START);
         let applied = applied.expect("good");
-        self.call(|m, now, s, e| m.apply_batch(&applied, at, now, s, e))
-            .0
-            .expect("good");
+        let (result, effects) = self.call(|m, now, s, e| m.apply_batch(&applied, at, now, s, e));
+        result.expect("good");
+        effects
     }
 
     fn publish(&mut self, ids: std::ops::Range<u64>) {

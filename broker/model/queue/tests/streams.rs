@@ -312,10 +312,16 @@ fn a_reader_that_is_stuck_keeps_little_in_memory() {
     assert_eq!(got(&slow), [2]);
 }
 
+/// The stored size of `count` messages from `publish_ids`, whose bodies have 16 bytes.
+fn stored_size_of(count: u64) -> u64 {
+    let empty = leveret_queue::EntryBuilder::single(&crate::common::message(&[])).unwrap();
+    count * (empty.stored_size() + 16)
+}
+
 #[test]
 fn retention_removes_messages_even_if_unread() {
     let settings = Settings {
-        max_length_bytes: Some(160),
+        max_length_bytes: Some(stored_size_of(10)),
         message_ttl_ms: Some(10_000),
         ..stream()
     };
@@ -551,7 +557,9 @@ fn readers_miss_nothing_under_random_events() {
 
 #[test]
 fn retention_spares_messages_whose_consumers_wait_for_the_fsync() {
-    for (max_length_bytes, message_ttl_ms, kept) in [(Some(160), None, 10), (None, Some(0), 0)] {
+    for (max_length_bytes, message_ttl_ms, kept) in
+        [(Some(stored_size_of(10)), None, 10), (None, Some(0), 0)]
+    {
         let mut node = node_with(Settings {
             max_length_bytes,
             message_ttl_ms,

@@ -17,6 +17,12 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Queues {
+    /// The numbers of ready messages and consumers of a local queue.
+    pub fn counts(&self, queue: &QueueInfo) -> (u64, u32) {
+        self.group(queue.group)
+            .map_or((0, 0), |group| group.counts(queue.id.0))
+    }
+
     /// Asks for a queue's numbers of ready messages and consumers. The answer is `Counts`. `touch`
     /// marks a declare, which restarts the `x-expires` timer.
     pub(crate) fn counts_for(

@@ -66,6 +66,13 @@ impl ReplicatedGroup {
         self.unlock_and_flush(guard, 0);
     }
 
+    /// Whether a queue is unused. Returns `false` if this node cannot tell.
+    pub fn is_unused(&self, id: QueueId) -> bool {
+        let state = self.state.lock();
+        let leading = state.leading.as_ref().filter(|l| !l.machine.is_armed());
+        leading.is_some_and(|l| l.machine.is_unused(id) && !l.may_be_consumed(id))
+    }
+
     /// Runs due timers and deferred requests, and resumes delivery if the reattach timeout has
     /// expired.
     pub fn tick(&self, now_ms: u64) {

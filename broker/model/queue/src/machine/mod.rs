@@ -381,6 +381,13 @@ impl Machine {
         self.queues.is_empty()
     }
 
+    /// Whether a queue has no consumer: it may be deleted for being unused.
+    pub fn is_unused(&self, id: QueueId) -> bool {
+        self.queues
+            .get(&id)
+            .is_some_and(|q| q.consumers.attached == 0)
+    }
+
     /// Restarts the idle time for `x-expires`. Unlike [`Machine::touch`], it does not keep an
     /// auto-delete queue.
     pub fn restart_expiry(&mut self, id: QueueId, now_ms: u64) {

@@ -42,7 +42,8 @@ struct Leader {
     slots: BTreeMap<Key, ConsumerSlot>,
     proposed: BTreeMap<SessionId, u64>,
     forgotten: BTreeSet<SessionId>,
-    /// Each queue's watermark of possible deliveries when this leader started.
+    /// Each queue's watermark of possible deliveries when this leader started. A priority queue
+    /// also marks single messages above its watermark, so any message that it had may be flagged.
     begun: BTreeMap<QueueId, Seq>,
 }
 
@@ -275,7 +276,10 @@ impl World {
         for session in self.gone.iter().filter(|s| leader.forgotten.insert(**s)) {
             batch.forget(*session);
         }
-        batch.own(std::mem::take(&mut leader.effects.journal));
+        leader
+            .effects
+            .take_journal()
+            .for_each(|entry| batch.own(entry));
         if !batch.is_empty() {
             let payload = batch.finish(None);
             let node = leader.node;
@@ -462,7 +466,13 @@ impl World {
             forgotten: BTreeSet::new(),
             begun: replica
                 .queues()
-                .map(|(id, q)| (id, q.delivered_end))
+                .map(|(id, q)| {
+                    if q.levels.len() > 1 {
+                        (id, q.next_seq)
+                    } else {
+                        (id, q.delivered_end)
+                    }
+                })
                 .collect(),
         };
         self.sessions.iter_mut().for_each(|s| s.attached = false);

@@ -29,7 +29,8 @@ impl World {
         for node in 0..NODES {
             self.attach(node)?;
         }
-        for _ in 0..3 {
+        // Each commit of marks releases more no-ack deliveries, whose settles need another round.
+        for _ in 0..10 {
             self.propose(true, None)?;
             for node in 0..NODES {
                 self.replicate(node, usize::MAX)?;

@@ -80,7 +80,7 @@ fn filled(disk: &SimDisk, count: u32, body_bytes: usize) -> Node {
 /// Reads all messages of a queue from the journal.
 fn numbers(node: &Node, id: u64, state: &QueueState) -> Vec<u32> {
     let (mut numbers, mut bytes) = (Vec::new(), 0);
-    for run in state.levels.iter().flat_map(|level| level.runs()) {
+    for run in state.levels.iter().flat_map(|level| level.iter()) {
         assert!(run.location.is_journaled());
         let (mut read, max) = (Vec::new(), run.count as usize);
         node.bodies()
