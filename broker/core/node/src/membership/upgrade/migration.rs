@@ -27,6 +27,7 @@ use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{Handlers, Me, Peers};
 use leveret_cluster::version::{self, OLDEST_SERVED, Version};
 use leveret_config::Config;
+use leveret_replication::proposals::Proposals;
 use leveret_storage::disk::{Disk, EntryKind, HostDisk};
 use leveret_topology::{Command, Refusal, SetParameter, Topology};
 use serde_json::Value;
@@ -34,7 +35,7 @@ use serde_json::Value;
 use super::member::{COMMIT_TIMEOUT, RETRY_DELAY};
 use crate::base::cluster_config::{SetupError, listed_nodes, peers_config};
 use crate::metadata::link_tls;
-use crate::replicas::groups::Groups;
+use crate::replicas::groups::{Groups, await_outcome};
 use crate::{StartError, Upgrade, UpgradeError, default_name};
 
 /// The field that keeps an upstream's links from running. It is part of the value, so backups and
@@ -200,17 +201,29 @@ impl Upgrade {
         }
     }
 
+    /// Stops early if the caller has to read the metadata again.
     async fn commit_marks_and_version(&self, groups: &Groups) -> Result<(), Refusal> {
         let version = self.base.cluster_version();
         let links = marked_links(&self.base.topology(), version);
-        let marks = links.into_iter().map(Command::SetParameter);
-        for command in marks.chain([Command::SetClusterVersion(OLDEST_SERVED)]) {
+        for link in links {
             // Once another member has finished, its clients may change the links.
-            if self.base.cluster_version() >= OLDEST_SERVED {
-                break;
+            let is_finished = self.base.cluster_version() >= OLDEST_SERVED;
+            if is_finished || !commit_mark(groups.proposals(), link).await? {
+                return Ok(());
             }
-            groups.submit(&command, COMMIT_TIMEOUT).await?;
+        }
+        if self.base.cluster_version() < OLDEST_SERVED {
+            let raise = Command::SetClusterVersion(OLDEST_SERVED);
+            groups.submit(&raise, COMMIT_TIMEOUT).await?;
         }
         Ok(())
     }
+}
+
+/// Stores a marked link. Returns `false` if a change of the leader has dropped the command. It is
+/// not resent, because the cluster may have served meanwhile, and a client may have set the link.
+async fn commit_mark(proposals: &Proposals, link: SetParameter) -> Result<bool, Refusal> {
+    let mark = Command::SetParameter(link);
+    let propose = |on_done| proposals.propose_once(&mark, on_done);
+    Ok(await_outcome(propose, COMMIT_TIMEOUT).await?.changed)
 }

@@ -32,7 +32,7 @@ use leveret_cluster::{
 };
 use leveret_host::Age;
 use leveret_queue::SessionId;
-use leveret_replication::proposals::{Carrier, Proposals};
+use leveret_replication::proposals::{Carrier, OnOutcome, Proposals};
 use leveret_replication::session::Session;
 use leveret_replication::{BodyStore, Forwarding, GroupHost, Transport};
 use leveret_topology::{Command, Outcome, Refusal, Topology};
@@ -89,6 +89,24 @@ pub struct Groups {
     shutting_down: AtomicBool,
     stopping: AtomicBool,
     started: Instant,
+}
+
+/// Proposes a metadata command with `propose`, and waits up to `timeout` for its outcome.
+pub(crate) async fn await_outcome(
+    propose: impl FnOnce(OnOutcome),
+    timeout: Duration,
+) -> Result<Outcome, Refusal> {
+    let (sender, outcome) = oneshot::channel();
+    propose(Box::new(move |result| {
+        // The caller may have timed out.
+        let _ = sender.send(result);
+    }));
+    match tokio::time::timeout(timeout, outcome).await {
+        Ok(Ok(result)) => result,
+        _ => Err(Refusal::precondition(
+            "timed out waiting for the cluster to commit the change",
+        )),
+    }
 }
 
 impl Groups {
@@ -205,18 +223,8 @@ impl Groups {
         command: &Command,
         timeout: Duration,
     ) -> Result<Outcome, Refusal> {
-        let (sender, outcome) = oneshot::channel();
-        let on_done = move |result| {
-            // The caller may have timed out.
-            let _ = sender.send(result);
-        };
-        self.proposals().propose(command, Box::new(on_done));
-        match tokio::time::timeout(timeout, outcome).await {
-            Ok(Ok(result)) => result,
-            _ => Err(Refusal::precondition(
-                "timed out waiting for the cluster to commit the change",
-            )),
-        }
+        let propose = |on_done| self.proposals().propose(command, on_done);
+        await_outcome(propose, timeout).await
     }
 
     /// Index of the last metadata command applied on this node.

@@ -1,8 +1,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures_util::FutureExt;
 use leveret_cluster::version::{NEWEST, V1};
+use leveret_queue::SessionId;
+use leveret_replication::proposals::Carrier;
+use leveret_replication::session::Leader;
 use leveret_storage::disk::sim::{Fault, SimDisk};
+use leveret_topology::Outcome;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::*;
@@ -138,4 +145,37 @@ fn full_disk_is_refused_before_any_change() {
     disk.set_capacity(1 << 30);
     let node = start(&disk).expect("enough space");
     assert_eq!(node.store().data_version(), OLDEST_SERVED);
+}
+
+/// Records the leaders that are sent an upstream.
+#[derive(Default)]
+struct Receivers(Mutex<Vec<u64>>);
+
+impl Carrier for Receivers {
+    fn carry(&self, to: Leader, payload: Bytes) {
+        if String::from_utf8_lossy(&payload).contains(UPSTREAM) {
+            self.0.lock().push(to.node);
+        }
+    }
+}
+
+#[tokio::test]
+async fn mark_is_not_resent_to_a_new_leader() {
+    let session = SessionId { node: 1, boot: 1 };
+    let receivers = Arc::new(Receivers::default());
+    let proposals = Proposals::new(session, receivers.clone());
+    let leader = |node, term| Some(Leader { node, term, era: 1 });
+    let link = SetParameter {
+        vhost: "/".into(),
+        component: UPSTREAM.into(),
+        name: "up".into(),
+        value: json!({"uri": EXEMPT_URI}),
+    };
+    proposals.set_leader(leader(2, 1));
+    let mut marking = std::pin::pin!(commit_mark(&proposals, link));
+    assert!(marking.as_mut().now_or_never().is_none());
+    proposals.set_leader(leader(3, 2));
+    assert_eq!(*receivers.0.lock(), [2]);
+    proposals.applied(1, session, 1, Ok(Outcome::default()));
+    assert!(!marking.await.expect("the outcome of a no-op"));
 }
