@@ -54,14 +54,13 @@ impl AdminHandler for Handler {
 }
 
 /// Runs this node's part of a cluster-wide command and returns the output as JSON. Returns `None`
-/// if the command has no such part or fails.
+/// if the command is not cluster-wide or fails.
 pub(crate) fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let request: Request = serde_json::from_slice(request).ok()?;
-    let handled = if describe(&request.verb).is(Property::ClusterWide) {
-        handlers::handle_local(node, &request).ok()?
-    } else {
-        handlers::connections::own_rows(node, &request)?
-    };
+    if !describe(&request.verb).is(Property::ClusterWide) {
+        return None;
+    }
+    let handled = handlers::handle_local(node, &request).ok()?;
     let mut json = Vec::new();
     handled.write(node, &mut json).ok().map(|()| json)
 }

@@ -1,8 +1,7 @@
 //! Connections, channels and consumers.
 //!
-//! Connections are gathered as for the HTTP API. A peer's report of a channel lacks its pid and the
-//! AMQP types of its consumers' arguments. Each node therefore lists its own channels and
-//! consumers, and `cluster_wide` joins the rows.
+//! Each node lists its own, and `cluster_wide` joins the rows. Only the requested columns travel,
+//! because the whole reports of 50,000 connections can exceed the size limit of a peer's response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,25 +22,12 @@ use crate::status::{report, streams};
 
 /// `list_connections`, and `list_PROTOCOL_connections`.
 pub fn list(node: &Node, request: &Request) -> Result {
-    list_within(node, request, Reach::Everywhere)
-}
-
-/// This node's part of [`list`], which a peer of release 0.6.0 asks for as it does for channels.
-/// Returns `None` for any other command.
-pub fn own_rows(node: &Node, request: &Request) -> Option<Handled> {
-    if !request.verb.starts_with("list_") || !request.verb.ends_with("_connections") {
-        return None;
-    }
-    list_within(node, request, Reach::Here).ok()
-}
-
-fn list_within(node: &Node, request: &Request, reach: Reach) -> Result {
     let family = request.verb.trim_start_matches("list_");
     let family = family.strip_suffix("_connections").map(str::to_owned);
     let columns = columns(request)?;
     let mut subscriptions = BTreeMap::new();
     if columns.iter().any(|column| column == "subscriptions") {
-        for consumer in streams::consumers(node, reach) {
+        for consumer in streams::own(node).consumers() {
             let connection = consumer.endpoint.connection;
             *subscriptions.entry(connection).or_insert(0_u64) += 1;
         }
@@ -66,7 +52,7 @@ fn list_within(node: &Node, request: &Request, reach: Reach) -> Result {
         let row = |connection: ConnectionReport| {
             Vec::from_iter(columns.iter().map(|column| cell(&connection, column)))
         };
-        let all = queries::connections(node, reach, None);
+        let all = queries::connections(node, Reach::Here, None);
         write_rows(out, &columns, all.filter(is_wanted).map(row))
     }))
 }

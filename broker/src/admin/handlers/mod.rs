@@ -13,7 +13,7 @@ mod check_mirrors;
 mod checks;
 mod cluster;
 pub(crate) mod cluster_wide;
-pub(super) mod connections;
+mod connections;
 mod damage;
 mod definitions;
 mod diagnostics;

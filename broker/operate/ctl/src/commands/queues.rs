@@ -151,7 +151,7 @@ const fn of_protocol(name: &'static str) -> Command {
         .switches(VERBOSE)
         .columns((columns::CONNECTIONS.0, &["client_id", "name", "protocol"]))
         .tools(&[Ctl, Diagnostics])
-        .properties(&[Monitoring, NoBlankLine])
+        .properties(&[Monitoring, ClusterWide, NoBlankLine])
         .examples(&["user peer_host state"])
 }
 
@@ -162,7 +162,7 @@ pub(super) const CONNECTIONS: &[Command] = &[
         .args(0, ANY)
         .columns(columns::CONNECTIONS)
         .tools(&[Ctl, Diagnostics])
-        .properties(&[Monitoring, NoBlankLine])
+        .properties(&[Monitoring, ClusterWide, NoBlankLine])
         .banner("Listing connections ...")
         .examples(&["user peer_host state"]),
     of_protocol("list_amqp10_connections")

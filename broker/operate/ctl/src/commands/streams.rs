@@ -67,7 +67,7 @@ pub(super) const STREAMS: &[Command] = &[
     )
     .about("Lists the connections of the stream protocol")
     .usage("[--verbose] [<column> ...]")
-    .properties(&[Monitoring, PrettyTable, NoBlankLine])
+    .properties(&[Monitoring, ClusterWide, PrettyTable, NoBlankLine])
     .banner("Listing stream connections ...")
     .examples(&["conn_name user subscriptions"]),
     listing("list_stream_publishers", without_connection(PUBLISHERS))

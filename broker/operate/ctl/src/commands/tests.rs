@@ -46,6 +46,16 @@ fn monitoring_users_need_access_to_the_vhost_that_a_command_shows() {
     }
 }
 
+/// The whole reports of a busy peer exceed the size limit of a response, and the list would omit
+/// that peer.
+#[test]
+fn each_node_lists_its_own_connections() {
+    for family in ["", "amqp10_", "mqtt_", "stomp_", "stream_"] {
+        let name = format!("list_{family}connections");
+        assert!(describe(&name).is(ClusterWide), "{name}");
+    }
+}
+
 #[test]
 fn changes_secrets_and_unknown_commands_need_an_administrator() {
     let names = "add_user environment list_parameters trace stop set_policy backup check_unknown \
