@@ -1,8 +1,8 @@
 //! The PROXY protocol, versions 1 and 2 (HAProxy's `proxy-protocol.txt`).
 //!
 //! This module finds the end of a header, and the crate `ppp` parses it. A header is at most 107
-//! bytes (version 1) or 16 + 65535 (version 2); nothing after it is read. Checksums and other
-//! extensions of version 2 are skipped.
+//! bytes (version 1) or 16 + 65535 (version 2, of which 232 are kept); nothing after it is read.
+//! Checksums and other extensions of version 2 are skipped.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -60,6 +60,8 @@ const V1_BYTES_MAX: usize = 107;
 pub const V2_SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// The bytes of a version 2 header up to the end of its length field.
 const V2_FIXED_BYTES: usize = 16;
+/// The longest addresses of a version 2 header: two paths of Unix sockets.
+const V2_ADDRESS_BYTES_MAX: u16 = 216;
 /// The byte after the signature in a header of the proxy's own connection.
 const V2_LOCAL: u8 = 0x20;
 
@@ -109,14 +111,24 @@ async fn read_v1(
 }
 
 async fn read_v2(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<Addresses>, ProxyError> {
-    let mut fields = [0; 4];
-    stream.read_exact(&mut fields).await?;
-    let [command, _family, high, low] = fields;
-    let length = usize::from(u16::from_be_bytes([high, low]));
+    let command = stream.read_u8().await?;
+    let family = stream.read_u8().await?;
+    let length = stream.read_u16().await?;
+    // `ppp` gets a header that ends after the longest addresses, so a client that has not logged in
+    // cannot make the node buffer 64 KiB of extensions.
+    let kept = length.min(V2_ADDRESS_BYTES_MAX);
     let mut bytes = V2_SIGNATURE.to_vec();
-    bytes.extend(fields);
-    bytes.resize(V2_FIXED_BYTES + length, 0);
+    bytes.extend([command, family]);
+    bytes.extend(kept.to_be_bytes());
+    bytes.resize(V2_FIXED_BYTES + usize::from(kept), 0);
     stream.read_exact(&mut bytes[V2_FIXED_BYTES..]).await?;
+    let mut left = usize::from(length - kept);
+    let mut skipped = [0; 256];
+    while left > 0 {
+        let part = left.min(skipped.len());
+        stream.read_exact(&mut skipped[..part]).await?;
+        left -= part;
+    }
     // The specification says to ignore the family of such a header, which `ppp` checks.
     if command == V2_LOCAL {
         return Ok(None);

@@ -108,6 +108,17 @@ fn version_2() {
 }
 
 #[test]
+fn version_2_skips_the_longest_extensions() {
+    let mut body = vec![192, 0, 2, 1, 198, 51, 100, 2, 0xdc, 4, 0x16, 0x28];
+    body.resize(65535, 7);
+    let header = v2(0x21, 0x11, &body);
+    let expected = addresses("192.0.2.1:56324", "198.51.100.2:5672");
+    let bytes = [header.as_slice(), b"AMQP"].concat();
+    assert_eq!(read(&bytes), (Ok(expected), b"AMQP".to_vec()));
+    assert!(read(&header[..header.len() - 1]).0.is_err());
+}
+
+#[test]
 fn version_2_malformed() {
     let four = [192, 0, 2, 1, 198, 51, 100, 2, 0xdc, 4, 0x16, 0x28];
     for bytes in [
