@@ -100,7 +100,8 @@ fn read_file(path: &Path) -> io::Result<Vec<String>> {
 }
 
 fn names_in(text: &str) -> Vec<String> {
-    let code = text.lines().filter_map(|line| line.split('%').next());
+    let lines = text.split(['\r', '\n']);
+    let code = lines.filter_map(|line| line.split('%').next());
     let words = code.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
     words
         .filter(|word| !word.is_empty())
@@ -161,6 +162,19 @@ pub(crate) fn change_offline(
             let text =
                 format!("cannot enable {list}: {why}. Start the node first, or set {keys} = true");
             Err(Failure::new(exit::UNAVAILABLE, text))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comment_ends_at_any_line_end() {
+        for end in ["\n", "\r\n", "\r"] {
+            let text = format!("% rabbitmq_stomp{end}[rabbitmq_mqtt].{end}");
+            assert_eq!(names_in(&text), ["rabbitmq_mqtt"], "{end:?}");
         }
     }
 }
