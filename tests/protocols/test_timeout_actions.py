@@ -205,7 +205,7 @@ def test_channel_closes_by_default_and_without_cancel_notifications(node, worker
     with pika.BlockingConnection(parameters) as connection:
         plain = Worker(connection)
         # An older delivery with a longer timeout must not hide the late one.
-        worker.consume(worker.queue(b"older"), 1, consumer_timeout="invalid")
+        worker.consume(worker.queue(b"older"), 1, consumer_timeout=600_000)
         worker.consume(worker.queue(b"a"), consumer_timeout=1)
         plain.consume(plain.queue(b"a", consumer_timeout_action="cancel"), consumer_timeout=1)
         worker.wait(lambda: worker.channel.is_closed)

@@ -78,23 +78,10 @@ pub fn ending(mut all: Vec<CertificateEnd>, until_ms: u64) -> Vec<CertificateEnd
 /// A node's entry among `all`. Without one, its own alarms are taken to block its publishers.
 pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondition {
     let found = all.into_iter().find(|one| one.name == node.name);
-    found.unwrap_or_else(|| {
-        let mut condition = NodeCondition::default();
-        condition.publishers_blocked =
-            node.alarms.memory || node.alarms.disk || node.alarms.minority;
-        condition
+    found.unwrap_or_else(|| NodeCondition {
+        publishers_blocked: node.alarms.memory || node.alarms.disk || node.alarms.minority,
+        ..NodeCondition::default()
     })
-}
-
-/// Whether a group would lose its majority without this cluster node.
-pub(crate) fn is_critical(node: &NodeReport) -> bool {
-    node.critical.is_some() || !critical_groups(node).is_empty()
-}
-
-/// Groups that would have no majority without this node.
-pub(crate) fn critical_groups(node: &NodeReport) -> Vec<u32> {
-    let none_to_spare = node.groups.iter().filter(|group| group.spare == 0);
-    none_to_spare.map(|group| group.group).collect()
 }
 
 /// Whether this node serves its virtual hosts. A node in a minority serves none.
@@ -105,7 +92,7 @@ pub fn virtual_hosts_run(node: &NodeReport) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leveret_stats::{AlarmReport, GroupReport};
+    use leveret_stats::AlarmReport;
 
     #[test]
     fn alarms_cover_all_nodes() {
@@ -150,20 +137,5 @@ mod tests {
         let end = |ends| (1, "file".to_owned(), ends);
         let all = vec![end(Some(5)), end(Some(6)), end(None)];
         assert_eq!(ending(all, 5), [end(Some(5)), end(None)]);
-    }
-
-    #[test]
-    fn node_is_critical_for_groups_without_a_spare_replica() {
-        let group = |group, spare| GroupReport {
-            group,
-            spare,
-            ..GroupReport::default()
-        };
-        let node = NodeReport {
-            groups: vec![group(0, 1), group(256, 0)],
-            ..NodeReport::default()
-        };
-        assert_eq!(critical_groups(&node), [256]);
-        assert!(is_critical(&node));
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leveret_topology::{Command, DeleteQueue, QueueInfo, Refusal};
 
-use super::{Admin, AdminError, GroupCheck};
+use super::{Admin, AdminError};
 use crate::clients::pending_reply::Answer;
 
 /// How long `rebalance` waits for leadership transfers. Balancing continues in the background.
@@ -93,11 +93,5 @@ impl Admin {
             Some(reason) => Err(AdminError::NoMajority(reason)),
             None => Ok(unfinished.map(|reason| reason.to_string())),
         }
-    }
-
-    /// Compares the replicas of every group, and waits up to `timeout` for those that lag. Returns
-    /// `None` if nothing is replicated.
-    pub(crate) fn compare_replicas(&self, timeout: Duration) -> Option<Vec<GroupCheck>> {
-        Some(self.mode.member()?.mirror_check.compare(timeout))
     }
 }

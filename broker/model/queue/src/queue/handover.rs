@@ -254,12 +254,11 @@ impl Queue {
     /// Whether the log takes notes of this queue.
     #[inline]
     pub(super) fn logs_notes(&self, ctx: &Ctx<'_>) -> bool {
-        let is_in_log = if ctx.is_mirrored {
+        if ctx.is_mirrored {
             self.announced
         } else {
             self.settings.durable
-        };
-        is_in_log && ctx.effects.notes.are_allowed
+        }
     }
 
     /// Records the delivery of a message that has just left the ready list.
@@ -271,7 +270,7 @@ impl Queue {
         }
         self.delivered
             .insert(seq, self.reserved.is_none() && !self.ready.has_older(seq));
-        self.use_forecast(seq, ctx);
+        self.use_forecast(seq);
         if self.ready.dispatch.is_some() {
             self.note_spent(seq, ctx);
         }

@@ -1,7 +1,7 @@
 //! Read-only queries of a local group: counts, stats snapshots, peeks and captures for backups.
 
 use leveret_queue::capture::QueueCapture;
-use leveret_queue::{ConsumerView, GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
+use leveret_queue::{GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
 
 use super::QueueGroup;
 
@@ -34,27 +34,12 @@ impl QueueGroup {
         move |id| state.machine.capture(id)
     }
 
-    /// The consumers of all queues.
-    pub fn consumers(&self) -> Vec<(QueueId, ConsumerView)> {
-        let state = self.state.lock();
-        let mut all = Vec::new();
-        for queue in state.machine.queues() {
-            all.extend(queue.consumers().map(|view| (queue.id(), view)));
-        }
-        all
-    }
-
     /// The numbers of ready messages and consumers of a queue, for `queue.declare-ok`.
     pub fn counts(&self, id: QueueId) -> (u64, u32) {
         self.state.lock().machine.queue(id).map_or((0, 0), |q| {
             let depth = q.depth();
             (depth.ready, depth.consumers)
         })
-    }
-
-    /// Whether a queue that was reported as unused is still unused.
-    pub(crate) fn is_still_unused(&self, id: QueueId) -> bool {
-        self.state.lock().machine.is_still_unused(id)
     }
 
     /// The stats snapshots of all queues.
