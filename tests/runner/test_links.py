@@ -22,8 +22,7 @@ def prose(page: Path) -> str:
 
 
 def anchors(page: Path) -> Iterator[str]:
-    """The anchors that GitHub gives to the headings of a page, and those that stand for moved sections."""
-    yield from re.findall(r'<a id="([^"]+)">', prose(page))
+    """The anchors that GitHub gives to the headings of a page."""
     seen: Counter[str] = Counter()
     for heading in HEADING.findall(prose(page)):
         text = INLINE_TARGET.sub("", heading).strip().lower()

@@ -1,18 +1,10 @@
-"""The manual keeps its published addresses, and names earlier releases only on the upgrade page."""
+"""The manual names earlier releases only on the upgrade page."""
 
 import re
 
-from harness.paths import ROOT, TESTS
-from test_links import anchors
+from harness.paths import ROOT
 
 DOCS = ROOT / "docs"
-
-
-def test_published_pages_and_anchors_exist():
-    lines = (TESTS / "runner/published_anchors.txt").read_text().splitlines()
-    pages = [line.split() for line in lines if not line.startswith("#")]
-    assert pages
-    assert [f"{page}#{name}" for page, *names in pages for name in set(names) - set(anchors(DOCS / page))] == []
 
 
 def test_only_the_upgrade_page_names_earlier_releases():

@@ -225,7 +225,7 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
         "other_bind.user_dn" set!(Text, ldap.other_bind.user_dn), "A service account for queries.";
         "other_bind.password" set!(Text, ldap.other_bind.password), "That account's password.";
         "group_lookup_base" set!(Text, ldap.group_lookup_base), "The DN below which nested groups are searched; `dn_lookup_base` when not given.";
-        "queries.vhost_access" set!(Text, ldap.queries.vhost_access), "The [query](../operate/external-logins.md#queries) that admits to a virtual host; all users are admitted when not given.";
+        "queries.vhost_access" set!(Text, ldap.queries.vhost_access), "The [query](../operate/ldap.md#queries) that admits to a virtual host; all users are admitted when not given.";
         "queries.resource_access" set!(Text, ldap.queries.resource_access), "The query for queues and exchanges; everything is allowed when not given.";
         "queries.topic_access" set!(Text, ldap.queries.topic_access), "The query for routing keys; everything is allowed when not given.";
         "queries.tags" set!(Text, ldap.queries.tags), "A list of `{tag, Query}`; users have no tags when not given.";
@@ -246,7 +246,7 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
     resource_server!("auth_oauth2.resource_servers.$name.", named_server),
     provider!("auth_oauth2.oauth_providers.$name.", named_provider),
     keys!("management." => {
-        "oauth_enabled" set!(Flag, sso.enabled), "The web page offers [single sign-on](../operate/external-logins.md#single-sign-on).";
+        "oauth_enabled" set!(Flag, sso.enabled), "The web page offers [single sign-on](../operate/oauth2.md#single-sign-on).";
         "oauth_disable_basic_auth" set!(Flag, sso.disable_basic_auth), "With single sign-on, the page has no password form; `true` when not given.";
     }),
     page_client!("management.", root_client),

@@ -57,7 +57,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.second_cookie",
         "",
         Kind::Text(|c, cookie| c.cluster.second_cookie = Some(cookie)),
-        "Leveret's own: a further cookie that the node accepts, and tries on a peer that refuses the first. It serves to [rotate the cookie](../operate/clustering.md#rotate-the-cookie).",
+        "Leveret's own: a further cookie that the node accepts, and tries on a peer that refuses the first. It serves to [rotate the cookie](../operate/cookie.md#rotate-the-cookie).",
     ),
     KeySpec::used(
         "cluster.ssl_options.cacertfile",
