@@ -6,8 +6,8 @@ on:
 permissions:
   contents: read
 env:
-  # The version of the image rust:1.95-bookworm.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  # The version of the image rust:1.100-bookworm.
+  RUSTUP_TOOLCHAIN: 1.100.1
 jobs:
   gate:
     runs-on: ubuntu-24.04
@@ -16,25 +16,18 @@ jobs:
     timeout-minutes: 100
     # The tests install Debian's packages, and create network and mount namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # The tests install RabbitMQ 4.2, mdBook and actionlint with it.
+      # The tests install RabbitMQ 4.2, Node.js, mdBook and actionlint with it.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: .ci/run
-  minimum-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v7
-      - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
-      - run: .ci/minimum-rust
   macos:
     runs-on: macos-15
     timeout-minutes: 60

@@ -6,8 +6,8 @@ on:
 permissions:
   contents: read
 env:
-  # The version of the image rust:1.95-bookworm.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  # The version of the image rust:1.100-bookworm.
+  RUSTUP_TOOLCHAIN: 1.100.1
 jobs:
   tests:
     runs-on: ubuntu-24.04
@@ -40,7 +40,7 @@ jobs:
           - --long --only partition --shard 3/3
     # The tests install Debian's packages, and create network and mount namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     env:
       PROPTEST_RNG_SEED: ${{ github.run_id }}
@@ -80,7 +80,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7

@@ -7,8 +7,8 @@ on:
 permissions:
   contents: read
 env:
-  # The version of the image rust:1.95-bookworm.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  # The version of the image rust:1.100-bookworm.
+  RUSTUP_TOOLCHAIN: 1.100.1
 jobs:
   build:
     strategy:
@@ -16,7 +16,7 @@ jobs:
       matrix:
         include:
           # A binary that is built on Debian 12 runs on RHEL 9 and Ubuntu 22.04.
-          - { name: packages, runner: ubuntu-24.04, container: "rust:1.95-bookworm", kinds: tarball deb rpm }
+          - { name: packages, runner: ubuntu-24.04, container: "rust:1.100-bookworm", kinds: tarball deb rpm }
           - { name: image, runner: ubuntu-24.04, kinds: image }
           - { name: macos, runner: macos-15, kinds: macos }
           - { name: static-x86-64, runner: ubuntu-24.04, kinds: static }

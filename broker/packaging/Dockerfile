@@ -2,7 +2,7 @@
 #
 # docker build -f broker/packaging/Dockerfile -t leveret .
 # docker run -d --name leveret --hostname leveret -p 5672:5672 -p 15672:15672 -v leveret:/var/lib/rabbitmq leveret
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 # The commit that `leveret --version` shows: --build-arg LEVERET_COMMIT=$(git rev-parse --short HEAD)

@@ -3,6 +3,7 @@
 `tests/run --only lint` starts it. A linter is provided and started only if it has files to check.
 """
 
+import json
 import os
 import re
 import shutil
@@ -108,11 +109,22 @@ def eslint(files: list[str]) -> Command:
 
 
 def tsc(files: list[str]) -> Command:
-    options = "--noEmit --pretty false --allowJs --checkJs --strict --target es2022 --module es2022 --moduleResolution bundler"
-    # The course imports amqplib and the modules of Node.js.
+    program = node_program("tsc")
     modules = NODE_PROJECT / "node_modules"
-    libraries: Command = ["--baseUrl", modules, "--typeRoots", modules / "@types", "--skipLibCheck"]
-    return [node_program("tsc"), *options.split(), *libraries, *files]
+    options = {
+        **dict.fromkeys(("noEmit", "allowJs", "checkJs", "strict", "skipLibCheck"), True),
+        "target": "esnext",
+        "module": "esnext",
+        "moduleResolution": "bundler",
+        # The course imports amqplib and the modules of Node.js.
+        "paths": {"amqplib": [str(modules / "amqplib")]},
+        "typeRoots": [str(modules / "@types")],
+        "types": ["node"],
+    }
+    # Only a project file can hold `paths`.
+    project = NODE_PROJECT / "tsconfig.json"
+    project.write_text(json.dumps({"compilerOptions": options, "files": files}))
+    return [program, "--pretty", "false", "--project", project]
 
 
 LINTERS: dict[str, Callable[[list[str]], Command]] = {
@@ -122,7 +134,7 @@ LINTERS: dict[str, Callable[[list[str]], Command]] = {
 
 def findings(linter: str, root: Path, files: list[str], exempt: Collection[str]) -> str:
     """What a linter objects to; empty if the files pass."""
-    command = LINTERS[linter](files)
+    command = LINTERS[linter]([str(root / file) for file in files] if linter == "tsc" else files)
     done = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     if done.returncode == 0:
         return ""

@@ -27,7 +27,7 @@ WRAPPERS = TOOLS / "bin"
 RABBITMQ_4 = Path(os.environ.get("LEVERET_TEST_RABBITMQ_4", TOOLS / "rabbitmq4"))
 
 # Programs and their packages, installed with apt-get if the user is root.
-INSTALLED = {"ip": "iproute2", "nft": "nftables", "mkfs.btrfs": "btrfs-progs", **{name: name for name in ("chromium", "curl", "dnf", "faketime", "jq", "npm", "openssl", "pkg-config", "rpm", "rpmlint", "strace", "valgrind")}}
+INSTALLED = {"ip": "iproute2", "nft": "nftables", "mkfs.btrfs": "btrfs-progs", **{name: name for name in ("chromium", "curl", "dnf", "faketime", "jq", "openssl", "pkg-config", "rpm", "rpmlint", "strace", "valgrind")}}
 # Programs and their packages, unpacked with the dependencies that the machine lacks.
 PRIVATE = {
     "epmd": "rabbitmq-server",
@@ -42,19 +42,17 @@ PRIVATE = {
     "slapd": "slapd",
     "xmllint": "libxml2-utils",
 }
-# Programs that Debian lacks, and their packages in conda-forge. They are provided only if micromamba is installed.
-FROM_CONDA = {"actionlint": "actionlint=1.7.12", "consul": "consul", "helm": "kubernetes-helm", "mdbook": "mdbook=0.5.2"}
+# Programs that Debian lacks or has only in an old release, and their packages in conda-forge. They are provided only if micromamba is installed.
+FROM_CONDA = {"actionlint": "actionlint=1.7.12", "consul": "consul", "helm": "kubernetes-helm", "mdbook": "mdbook=0.5.2", "npm": "nodejs=26"}
 # Programs of npm packages, with their versions.
-FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@8.2.3"}
+FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@9.4.0"}
 # Libraries from npm, with their dependencies.
 NPM_LIBRARIES = {
     "rhea": ["rhea@3.0.5", "debug@4.4.3", "ms@2.1.3"],
-    "amqp-client": ["@cloudamqp/amqp-client@4.1.1"],
+    "amqp-client": ["@cloudamqp/amqp-client@4.1.2"],
     "amqplib": ["amqplib@2.4.6"],
     "stream-js": ["rabbitmq-stream-js-client@1.0.0", "semver@7.8.6"],
 }
-# Python libraries that the manual needs in a newer release than requirements.txt has.
-PYTHON_LIBRARIES = {"pika-1.5": "pika==1.5.2"}
 
 
 def install_python_packages() -> None:
@@ -90,8 +88,6 @@ def provide(programs: Iterable[str]) -> None:
                 wrap(program)
             elif program in NPM_LIBRARIES:
                 node_modules(program)
-            elif program in PYTHON_LIBRARIES:
-                python_path(program)
             elif program == "rabbitmq-4":
                 install_rabbitmq_4()
             elif program == "rabbitmqadmin-2":
@@ -140,7 +136,8 @@ def link_from_conda(program: str) -> None:
     prefix = TOOLS / program
     subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", FROM_CONDA[program]], check=True)
     WRAPPERS.mkdir(exist_ok=True)
-    (WRAPPERS / program).symlink_to(prefix / "bin" / program)
+    for name in ("npm", "node") if program == "npm" else (program,):
+        (WRAPPERS / name).symlink_to(prefix / "bin" / name)
 
 
 def install_rabbitmq_4() -> None:
@@ -170,18 +167,6 @@ def link_from_npm(program: str) -> None:
     subprocess.run(["npm", "install", *options, FROM_NPM[program]], check=True)
     WRAPPERS.mkdir(exist_ok=True)
     (WRAPPERS / program).symlink_to(prefix / "node_modules" / ".bin" / program)
-
-
-def python_path(library: str) -> str:
-    """Installs one of PYTHON_LIBRARIES unless it is there, and returns the PYTHONPATH for it."""
-    prefix = TOOLS / PYTHON_LIBRARIES[library]
-    TOOLS.mkdir(parents=True, exist_ok=True)
-    with (TOOLS / f"{library}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not prefix.exists():
-            pip = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check"]
-            subprocess.run([*pip, "--target", prefix, PYTHON_LIBRARIES[library]], check=True)
-    return str(prefix)
 
 
 def node_modules(library: str) -> str:

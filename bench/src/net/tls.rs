@@ -65,7 +65,9 @@ impl TlsOptions {
     }
 
     fn load(&self) -> Result<ClientConfig> {
-        let builder = ClientConfig::builder();
+        let builder = ClientConfig::builder_with_provider(Arc::new(leveret_tls::provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the provider has cipher suites");
         let builder = if self.skips_verification {
             let algorithms = builder.crypto_provider().signature_verification_algorithms;
             let verifier = Arc::new(AnyCertificate(algorithms));

@@ -80,7 +80,7 @@ impl InitialMembers {
         let mut hash = Sha256::new();
         for name in &self.names {
             hash.update(name.as_str());
-            hash.update([b'\n']);
+            hash.update(b"\n");
         }
         hash.finalize().into()
     }

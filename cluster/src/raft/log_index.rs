@@ -290,7 +290,7 @@ impl LogIndex {
             }
             RecordKind::Truncate => {
                 let all = record.payload == TRUNCATE_ALL;
-                let last = Some(header.index).filter(|_| !all);
+                let last = (!all).then_some(header.index);
                 self.truncate_after(last, record.location);
             }
             RecordKind::Purge => {

@@ -19,7 +19,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use leveret_tls::Watched;
 use sha2::Sha256;
 
@@ -275,7 +275,7 @@ impl Cookie {
 
     fn mac(&self, role: Role, first: &[u8], second: &[u8]) -> Option<Hmac<Sha256>> {
         // HMAC accepts a key of any length, so this cannot fail.
-        let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.secret).ok()?;
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.secret).ok()?;
         mac.update(&[role as u8]);
         for hello in [first, second] {
             mac.update(&(hello.len() as u32).to_le_bytes());

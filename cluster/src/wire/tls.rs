@@ -207,7 +207,7 @@ fn configs(files: &Files, host: Option<String>, policy: &TlsPolicy) -> Result<Co
     verifier.checks_purpose = !policy.skips_purpose;
     verifier.depth = policy.depth.unwrap_or(usize::MAX);
     let verifier = Arc::new(verifier);
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = leveret_tls::provider();
     provider.cipher_suites.retain(|suite| match &policy.suites {
         Some(allowed) => allowed.contains(&suite.suite().into()),
         None => suite.tls13().is_some(),

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cbc::cipher::block_padding::Pkcs7;
-use cbc::cipher::{BlockCipher, BlockDecryptMut, KeyInit, KeyIvInit};
+use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
 use md5::{Digest, Md5};
 use pkcs8::der::asn1::{Any, BitStringRef};
-use pkcs8::der::{Decode, Encode};
+use pkcs8::der::{Decode, Encode, Tag};
 use pkcs8::pkcs5::pbes1::{self, EncryptionScheme};
-use pkcs8::{EncryptedPrivateKeyInfo, PrivateKeyInfo};
+use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef};
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
@@ -17,7 +17,7 @@ use x509_parser::prelude::SubjectPublicKeyInfo;
 
 use crate::error::REISSUE;
 use crate::pem::Block;
-use crate::view::tagged;
+use crate::view::{context_tag, tagged};
 use crate::{FileError, pem};
 
 const NO_KEY: &str = "has no private key that can be read. Name the key's file with `keyfile`, \
@@ -29,7 +29,7 @@ const UNKNOWN_CIPHER: &str = "has no private key that can be read: its encryptio
     Convert it with `openssl pkcs8 -topk8 -v2 aes-256-cbc -in FILE -out key.pem`";
 
 /// The DER tag of the public key in an `ECPrivateKey` (RFC 5915).
-const PUBLIC_KEY_TAG: u8 = 0xa1;
+const PUBLIC_KEY_TAG: Tag = context_tag(1, true);
 
 /// Loads the first key of a file. A key that is not encrypted ignores `password`. `public_keys` are
 /// those of the certificates to which the key may belong.
@@ -62,7 +62,7 @@ fn with_public_key(
     public: &SubjectPublicKeyInfo<'_>,
 ) -> Option<PrivateKeyDer<'static>> {
     let der = key.secret_der();
-    let sec1 = PrivateKeyInfo::try_from(der).map_or(der, |info| info.private_key);
+    let sec1 = PrivateKeyInfoRef::try_from(der).map_or(der, |info| info.private_key.as_bytes());
     let mut fields = Vec::<Any>::from_der(sec1).ok()?;
     // The version and the private key stay.
     fields.truncate(2);
@@ -101,7 +101,7 @@ fn decrypt_pkcs8(der: &[u8], password: Option<&str>) -> Result<Vec<u8>, &'static
         let (key, iv) = derived.split_at(derived.len() / 2);
         return decrypt_cbc::<des::Des>(key, iv, data.value().to_vec()).ok_or(WRONG_PASSWORD);
     }
-    let info = EncryptedPrivateKeyInfo::try_from(der).ok();
+    let info = EncryptedPrivateKeyInfoRef::try_from(der).ok();
     let info = info.filter(|info| info.encryption_algorithm.pbes2().is_some());
     let plain = info.ok_or(UNKNOWN_CIPHER)?.decrypt(password?);
     Ok(plain.map_err(|_| WRONG_PASSWORD)?.as_bytes().to_vec())
@@ -130,8 +130,8 @@ fn decrypt_traditional(info: &str, password: &str, data: Vec<u8>) -> Result<Vec<
 
 fn decrypt_cbc<C>(key: &[u8], iv: &[u8], mut data: Vec<u8>) -> Option<Vec<u8>>
 where
-    C: BlockCipher + BlockDecryptMut + KeyInit,
+    C: BlockCipherDecrypt + KeyInit,
 {
     let cipher = cbc::Decryptor::<C>::new_from_slices(key.get(..C::key_size())?, iv).ok()?;
-    Some(cipher.decrypt_padded_mut::<Pkcs7>(&mut data).ok()?.to_vec())
+    Some(cipher.decrypt_padded::<Pkcs7>(&mut data).ok()?.to_vec())
 }

@@ -20,7 +20,7 @@ use crate::view::{Leaf, OverOriginal, View};
 use crate::{CrlCheck, FileError, pem};
 
 pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| crypto::ring::default_provider().signature_verification_algorithms);
+    LazyLock::new(|| crate::provider().signature_verification_algorithms);
 
 /// The side of a connection that a certificate is verified for.
 #[derive(Clone, Copy)]

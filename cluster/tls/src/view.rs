@@ -11,7 +11,7 @@
 use std::net::IpAddr;
 
 use pkcs8::der::asn1::{Any, ObjectIdentifier};
-use pkcs8::der::{Decode, Encode, Tag, Tagged};
+use pkcs8::der::{Decode, Encode, Tag, TagNumber, Tagged};
 use rustls::pki_types::{
     AlgorithmIdentifier, DnsName, InvalidSignature, SignatureVerificationAlgorithm,
 };
@@ -22,11 +22,11 @@ const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29
 const CRL_NUMBER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.20");
 
 // DER tags and positions from RFC 5280, sections 4.1, 4.2.1.6 and 5.1.
-const VERSION_TAG: u8 = 0xa0;
-const EXTENSIONS_TAG: u8 = 0xa3;
-const CRL_EXTENSIONS_TAG: u8 = 0xa0;
-const DNS_NAME_TAG: u8 = 0x82;
-const IP_ADDRESS_TAG: u8 = 0x87;
+const VERSION_TAG: Tag = context_tag(0, true);
+const EXTENSIONS_TAG: Tag = context_tag(3, true);
+const CRL_EXTENSIONS_TAG: Tag = context_tag(0, true);
+const DNS_NAME_TAG: Tag = context_tag(2, false);
+const IP_ADDRESS_TAG: Tag = context_tag(7, false);
 const VERSION_1_FIELDS: usize = 6;
 const SUBJECT_POSITION: usize = 5;
 
@@ -57,7 +57,7 @@ impl View {
             if fields.len() == VERSION_1_FIELDS && fields.first()?.tag() == Tag::Integer {
                 fields.insert(0, tagged(VERSION_TAG, &2u8.to_der().ok()?)?);
             }
-            let mut extensions = match fields.pop_if(|last| last.tag().octet() == EXTENSIONS_TAG) {
+            let mut extensions = match fields.pop_if(|last| last.tag() == EXTENSIONS_TAG) {
                 Some(field) => Vec::<Vec<Any>>::from_der(field.value()).ok()?,
                 None => Vec::new(),
             };
@@ -82,7 +82,7 @@ impl View {
             if fields.first()?.tag() != Tag::Integer {
                 fields.insert(0, Any::encode_from(&1u8).ok()?);
             }
-            if fields.last()?.tag().octet() != CRL_EXTENSIONS_TAG {
+            if fields.last()?.tag() != CRL_EXTENSIONS_TAG {
                 let extensions = vec![extension(CRL_NUMBER, &1u8)?];
                 fields.push(tagged(CRL_EXTENSIONS_TAG, &extensions.to_der().ok()?)?);
             }
@@ -103,8 +103,17 @@ impl View {
     }
 }
 
-pub(crate) fn tagged(tag: u8, value: &[u8]) -> Option<Any> {
-    Any::new(Tag::try_from(tag).ok()?, value).ok()
+/// The tag `[number]`. It is `constructed` if its value is DER itself.
+pub(crate) const fn context_tag(number: u32, constructed: bool) -> Tag {
+    let number = TagNumber(number);
+    Tag::ContextSpecific {
+        constructed,
+        number,
+    }
+}
+
+pub(crate) fn tagged(tag: Tag, value: &[u8]) -> Option<Any> {
+    Any::new(tag, value).ok()
 }
 
 fn has_id(extension: &[Any], id: ObjectIdentifier) -> bool {

@@ -18,7 +18,6 @@ import pytest
 from harness.manual import shell_blocks
 from harness.options import kind
 from harness.paths import ROOT
-from harness.programs import python_path
 from harness.servers import have
 from harness.switches import missing_tool
 from test_nodes import DEADLINE_S, until
@@ -44,7 +43,6 @@ class Reader:
             if not name.startswith(("LEVERET_", "RABBITMQ_")) and not name.lower().endswith("_proxy")
         }
         self.environment["PATH"] = f"{folder / 'stand-ins'}:{os.environ['PATH']}"
-        self.environment["PYTHONPATH"] = python_path("pika-1.5")
         self.exports = ""
         self.running: dict[str, subprocess.Popen[bytes]] = {}
         self.output = ""

@@ -120,7 +120,7 @@ fn configure(files: &Files, options: &TlsOptions) -> Result<Configured, LoadErro
     let mut verifier = credentials.verifier();
     // Anyone can get a certificate from a public CA, so without the name it proves nothing.
     verifier.checks_name = sends_name || options.ca_file.is_none();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(leveret_tls::provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()

@@ -60,10 +60,14 @@ async fn session(
     let identity = authority.server();
     let mut roots = RootCertStore::empty();
     roots.add(authority.der()).unwrap();
-    let client = ClientConfig::builder_with_protocol_versions(&[version])
+    let client = ClientConfig::builder_with_provider(leveret_tls::provider().into())
+        .with_protocol_versions(&[version])
+        .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let server = ServerConfig::builder()
+    let server = ServerConfig::builder_with_provider(leveret_tls::provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(identity.chain.clone(), identity.key.clone_key())
         .unwrap();

@@ -68,8 +68,10 @@ impl CheckId {
     pub fn decode(payload: &[u8]) -> Option<CheckId> {
         let words: &[u8; 24] = payload.strip_prefix(&HEADER)?.try_into().ok()?;
         let mut words = words
-            .chunks_exact(8)
-            .map(|word| word.try_into().map_or(0, u64::from_le_bytes));
+            .as_chunks::<8>()
+            .0
+            .iter()
+            .map(|word| u64::from_le_bytes(*word));
         Some(CheckId {
             node: words.next()?,
             boot: words.next()?,

@@ -4,8 +4,8 @@
 //! Decoding therefore allocates nothing, and recurses only in [`Value::check`], to a bounded depth.
 //!
 //! The available libraries build owned trees, which costs several allocations for each message, and
-//! have no nesting limit. `serde_amqp` 0.18 allocates the length that a string claims, and
-//! `ntex-amqp-codec` 3.0 needs Rust 1.95. A check that made either safe would be most of this crate.
+//! have no nesting limit. `serde_amqp` 0.18 allocates the length that a string claims. A check
+//! that made one safe would be most of this crate.
 
 #![forbid(unsafe_code)]
 

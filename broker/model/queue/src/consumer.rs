@@ -433,7 +433,7 @@ type Rank = (Reverse<i32>, u64, u32);
 /// The consumers of one queue.
 #[derive(Debug, Default)]
 pub(crate) struct Consumers {
-    slots: SmallVec<[Option<Box<Consumer>>; 1]>,
+    slots: SmallVec<Option<Box<Consumer>>, 1>,
     generation: u32,
     /// The indexes of the empty `slots`.
     #[allow(clippy::box_collection, reason = "keeps an idle queue small")]

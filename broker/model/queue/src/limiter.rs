@@ -60,7 +60,7 @@ impl std::fmt::Debug for Limiter {
 fn take_credit(credit: &AtomicI64, max: u32) -> u32 {
     let share = |left: i64| left.clamp(0, max.into());
     let take = |left| Some(left - share(left));
-    let before = credit.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take);
+    let before = credit.try_update(Ordering::SeqCst, Ordering::SeqCst, take);
     before.map_or(0, |left| share(left) as u32)
 }
 
@@ -251,11 +251,11 @@ impl Limiter {
             let one_less = |left: u32| left.checked_sub(1);
             let taken = self
                 .limit
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less);
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, one_less);
             return taken.is_ok();
         }
         self.used
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |used| {
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |used| {
                 let limit = self.limit.load(Ordering::SeqCst);
                 (limit == 0 || used < limit).then_some(used + 1)
             })
@@ -273,7 +273,7 @@ impl Limiter {
         self.add_credit(n.into());
         let _ = self
             .used
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |used| {
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |used| {
                 Some(used.saturating_sub(n))
             });
     }

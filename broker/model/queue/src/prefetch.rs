@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 /// The messages of one prefetch.
 pub(crate) const BATCH_MESSAGES: usize = 32;
 
-pub(crate) type Batch<T> = SmallVec<[T; BATCH_MESSAGES]>;
+pub(crate) type Batch<T> = SmallVec<T, BATCH_MESSAGES>;
 
 /// Finds a batch of items, and then calls `read` for each in one short loop.
 #[inline(always)]

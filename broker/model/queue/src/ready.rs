@@ -43,7 +43,7 @@ use crate::{Location, QueueId, RunSet, Seq, Store, StoreError};
 #[derive(Debug)]
 pub(crate) struct Ready {
     /// The levels up to the highest ever used.
-    levels: SmallVec<[Level; 1]>,
+    levels: SmallVec<Level, 1>,
     max_level: u8,
     messages: u64,
     bytes: u64,

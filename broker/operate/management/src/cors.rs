@@ -3,7 +3,6 @@
 //! Only an origin that is listed by name may use the password that a browser remembers. Under `*`, a
 //! page must send its own `Authorization` header.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ pub(crate) async fn serve(
     settings: Arc<CorsSettings>,
     mut router: Router,
     mut request: Request,
-) -> Result<Response, Infallible> {
+) -> Result<Response, !> {
     let origin = request.headers().get(ORIGIN).map(HeaderValue::as_bytes);
     // `Cors` takes every `OPTIONS` for a preflight, but other clients expect the route's `Allow`.
     let asks_for_methods = request.method() == Method::OPTIONS && origin.is_none();

@@ -102,10 +102,11 @@ impl Hash {
                 c.wrapping_add(next() << shift),
             ]
         };
-        let blocks = bytes.chunks_exact(12);
-        let rest = blocks.remainder();
+        let (blocks, rest) = bytes.as_chunks::<12>();
         let start = [GOLDEN_RATIO, GOLDEN_RATIO, self.0];
-        let [a, b, c] = blocks.fold(start, |state, block| mix(add(state, block, 0)));
+        let [a, b, c] = blocks
+            .iter()
+            .fold(start, |state, block| mix(add(state, block, 0)));
         // In the last block, the lowest byte of `c` is reserved for the length.
         [_, _, self.0] = mix(add([a, b, c.wrapping_add(bytes.len() as u32)], rest, 8));
     }

@@ -3,7 +3,6 @@
 mod body;
 mod scrape;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -160,7 +159,7 @@ impl Http {
             async move {
                 let mut response = response.await?;
                 restrictions::set_headers(&rules, &mut response);
-                Ok::<_, Infallible>(response)
+                Ok::<_, !>(response)
             }
         });
         let mut work = self.clients.begin();

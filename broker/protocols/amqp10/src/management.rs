@@ -368,13 +368,11 @@ fn binding_of_parameters(parameters: &str, separator: char) -> Result<BindingSpe
 
 /// Identifies a binding's arguments in its location. It is empty if there are none.
 fn digest(arguments: &FieldTable) -> String {
-    match arguments.is_empty() {
-        true => String::new(),
-        false => format!(
-            "{:x}",
-            Sha256::digest(encode::to_vec(|out| put_table(out, arguments)))
-        ),
+    if arguments.is_empty() {
+        return String::new();
     }
+    let digest = Sha256::digest(encode::to_vec(|out| put_table(out, arguments)));
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn list_bindings(client: &mut ClientSession, query: &str) -> Result<Response> {

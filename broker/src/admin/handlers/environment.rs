@@ -6,7 +6,6 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_cluster::wire::hello::Cookie;
 use leveret_ctl::protocol::{Failure, Output, exit};
 use leveret_node::Node;
-use rustls::crypto::ring;
 use serde_json::json;
 
 use super::Result;
@@ -82,7 +81,7 @@ fn openssl(name: &str) -> String {
 
 /// `cipher_suites`: all built-in TLS 1.3 and 1.2 suites, including those that settings disable.
 pub fn cipher_suites() -> Result {
-    let provider = ring::default_provider();
+    let provider = leveret_tls::provider();
     let suites = provider.cipher_suites.iter();
     let names: Vec<String> = suites
         .filter_map(|suite| Some(openssl(suite.suite().as_str()?)))

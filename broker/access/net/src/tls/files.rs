@@ -94,7 +94,7 @@ pub(super) fn load(config: &TlsConfig) -> Result<Acceptor, TlsError> {
 
 /// The cryptography provider, with only the cipher suites that `limits` allows and `key` can sign for.
 fn provider(limits: &TlsLimits, key: SignatureAlgorithm) -> Result<CryptoProvider, TlsError> {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = leveret_tls::provider();
     provider.cipher_suites.retain(|suite| {
         limits.allows(suite.suite().into()) && suite.usable_for_signature_algorithm(key)
     });

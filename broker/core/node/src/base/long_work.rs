@@ -71,6 +71,6 @@ impl LongWork {
     /// Whether to log a message that is over budget. A log line can itself be routed.
     pub(crate) fn is_warning_due(&self, now_ms: u64) -> bool {
         let next = |due_ms| (now_ms >= due_ms).then_some(now_ms + WARNING_INTERVAL_MS);
-        (self.next_warning_ms.fetch_update(Relaxed, Relaxed, next)).is_ok()
+        (self.next_warning_ms.try_update(Relaxed, Relaxed, next)).is_ok()
     }
 }

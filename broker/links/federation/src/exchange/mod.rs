@@ -10,7 +10,6 @@
 mod bindings;
 mod setup;
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ pub(crate) async fn run(
     exchange: &ExchangeInfo,
     uri: &Uri,
     source: Client,
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     let route = Route::new(
         &link.spec,
         link.host.cluster_name(),

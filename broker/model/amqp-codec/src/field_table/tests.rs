@@ -107,7 +107,7 @@ fn letters_of_no_type_are_an_error() {
 
 #[test]
 fn lengths_past_the_end_are_an_error() {
-    for tag in [b'S', b'x', b'F', b'A'] {
+    for tag in *b"SxFA" {
         for len in [5, 0x7fff_ffff, 0x8000_0000, u32::MAX] {
             let mut octets = vec![1, b'k', tag];
             octets.extend_from_slice(&len.to_be_bytes());
@@ -138,7 +138,7 @@ fn nested(levels: usize, tag: u8) -> Vec<u8> {
 
 #[test]
 fn depth_is_bounded() {
-    for tag in [b'F', b'A'] {
+    for tag in *b"FA" {
         let deepest = nested(TABLE_DEPTH_MAX, tag);
         let table = decode_table(&deepest).unwrap();
         assert_eq!(validate_table(&deepest), Ok(()));

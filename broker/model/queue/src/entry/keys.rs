@@ -60,7 +60,7 @@ impl KeyRecord {
     }
 
     /// Returns `None` for an unknown kind or flag.
-    pub fn decode(bytes: &[u8]) -> Option<KeyRecord> {
+    pub fn decode(bytes: &[u8; RECORD_BYTES]) -> Option<KeyRecord> {
         let action = match bytes.get(2)? {
             1 => KeyAction::Check,
             2 => KeyAction::Insert,

@@ -45,7 +45,7 @@ impl Overflowed {
         let length = op.len();
         op[2..4].fill(0);
         op[4..8].copy_from_slice(&u32::try_from(length).ok()?.to_le_bytes());
-        let items = table.chunks_exact(TABLE_ITEM);
+        let items = table.as_chunks::<TABLE_ITEM>().0.iter();
         Some(Overflowed {
             message: Message::in_buffer(&EntryBuf::owned(op, None), 0..length)?,
             queues: items.filter_map(|item| u64_at(item, 0)).collect(),

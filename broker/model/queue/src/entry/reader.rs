@@ -191,7 +191,9 @@ impl<'a> OpRef<'a> {
             .get(16..)
             .filter(|_| !self.amends())
             .unwrap_or_default()
-            .chunks_exact(16)
+            .as_chunks::<16>()
+            .0
+            .iter()
             .map(|c| SeqReturn {
                 seq: u64_at(c, 0).unwrap_or(0),
                 delivery_count: u32_at(c, 8).unwrap_or(0),
@@ -292,7 +294,12 @@ impl<'a> EntryReader<'a> {
             return Err(EntryError::Malformed(8));
         }
         let is_valid = |bytes| KeyRecord::decode(bytes).is_some_and(|r| queues > r.slot.into());
-        if !entry[keys_at..].chunks_exact(RECORD_BYTES).all(is_valid) {
+        if !entry[keys_at..]
+            .as_chunks::<RECORD_BYTES>()
+            .0
+            .iter()
+            .all(is_valid)
+        {
             return Err(EntryError::Malformed(keys_at));
         }
         Ok(EntryReader {
@@ -370,7 +377,7 @@ impl<'a> EntryReader<'a> {
     /// The key records, in order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = KeyRecord> + use<'a> {
         let records = self.entry.get(self.keys_at()..).unwrap_or_default();
-        let records = records.chunks_exact(RECORD_BYTES);
+        let records = records.as_chunks::<RECORD_BYTES>().0.iter();
         records.filter_map(KeyRecord::decode)
     }
 
@@ -400,7 +407,9 @@ impl<'a> EntryReader<'a> {
         self.entry
             .get(self.table..self.keys_at())
             .unwrap_or_default()
-            .chunks_exact(TABLE_ITEM)
+            .as_chunks::<TABLE_ITEM>()
+            .0
+            .iter()
             .map(move |c| (u64_at(c, 0).unwrap_or(0) & !mark, u64_at(c, 8).unwrap_or(0)))
     }
 
@@ -427,7 +436,9 @@ impl<'a> EntryReader<'a> {
             .get(self.table..self.keys_at())
             .unwrap_or_default();
         let ids = table
-            .chunks_exact(TABLE_ITEM)
+            .as_chunks::<TABLE_ITEM>()
+            .0
+            .iter()
             .filter_map(|item| u64_at(item, 0));
         let mut marked = Vec::from_iter(ids.filter_map(|id| id.checked_sub(mark)));
         marked.sort_unstable();

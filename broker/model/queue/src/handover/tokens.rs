@@ -41,7 +41,7 @@ impl KeyBuckets {
             .chain(shard.range(..digest))
             .take(SWEPT);
         let full = neighbours.filter(|(_, bucket)| bucket.full_ms() < now_ms);
-        let full: SmallVec<[u64; SWEPT]> = full.map(|(digest, _)| *digest).collect();
+        let full: SmallVec<u64, SWEPT> = full.map(|(digest, _)| *digest).collect();
         for digest in full {
             shard.remove(&digest);
         }

@@ -139,7 +139,7 @@ struct Packer {
     location_max: Location,
     previous: Previous,
     /// The number of messages in each segment, ascending.
-    segments: SmallVec<[(u32, u64); 8]>,
+    segments: SmallVec<(u32, u64), 8>,
     bytes: Vec<u8>,
 }
 

@@ -24,7 +24,7 @@ impl Held {
     /// Like [`Held::set`], unless the total would then exceed `max`. Returns whether it did.
     pub(crate) fn set_within(&mut self, total: &Arc<AtomicU64>, bytes: u64, max: u64) -> bool {
         let changed = |sum: u64| Some(sum - self.bytes + bytes).filter(|sum| *sum <= max);
-        let fits = (total.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed)).is_ok();
+        let fits = (total.try_update(Ordering::Relaxed, Ordering::Relaxed, changed)).is_ok();
         if fits {
             self.total.get_or_insert_with(|| Arc::clone(total));
             self.bytes = bytes;

@@ -83,7 +83,7 @@ impl Bounds<'_> {
             && client.base.store.journal().has_room(bytes)
             && all.all(|(total, max)| {
                 let added = |used: u64| Some(used + bytes).filter(|sum| *sum <= max);
-                total.fetch_update(Relaxed, Relaxed, added).is_ok()
+                total.try_update(Relaxed, Relaxed, added).is_ok()
             })
     }
 }

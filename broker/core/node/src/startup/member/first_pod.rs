@@ -3,7 +3,6 @@
 //! An operator that adds replicas neither restarts the first pod nor shows it the new size. The new
 //! pods therefore ask it to become the first member, as `join_cluster` does, and then join it.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,12 +26,12 @@ pub(super) async fn request_conversion(
     peers: &Peers,
     pods: &[NodeAddress],
     names: &InitialMembers,
-) -> Infallible {
+) -> ! {
     let config = &base.config;
     let is_derived = config.discovery.backend.is_stateful_set() && !config.cluster.nodes.is_empty();
     let is_other = |pod: &&NodeAddress| pod.name.as_str() != base.name();
     let Some(first) = pods.first().filter(is_other).filter(|_| is_derived) else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await
     };
     let is_as_expected = |pod| async move {
         let expected = match pod == first {

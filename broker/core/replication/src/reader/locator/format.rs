@@ -161,7 +161,7 @@ fn encode_items(items: &[Item], out: &mut Vec<u8>) {
 
 /// Finds the offset and length of a queue's list among the slots that a lookup has read.
 pub(super) fn find_list(slots: &[u8; PROBE_BYTES], queue: QueueId) -> Option<(u64, usize)> {
-    slots.chunks_exact(SLOT_BYTES).find_map(|slot| {
+    slots.as_chunks::<SLOT_BYTES>().0.iter().find_map(|slot| {
         let word = |at: usize| Some(u32::from_le_bytes(*slot.get(at..)?.first_chunk()?));
         let (offset, len) = (word(8)?, word(12)? as usize);
         let is_own = slot.starts_with(&queue.to_le_bytes()) && (1..=LIST_BYTES_MAX).contains(&len);

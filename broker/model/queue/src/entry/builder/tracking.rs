@@ -177,7 +177,7 @@ impl EntryBuilder {
                 CommandKind::StoreOffset(record.key.0[0])
             } else {
                 let (.., body) = Message::content_of(self.buf.get(at..)?)?;
-                let runs = body.chunks_exact(RUN_BYTES).map(|run| {
+                let runs = body.as_chunks::<RUN_BYTES>().0.iter().map(|run| {
                     Some(IdRun {
                         first: u64_at(run, 0)?,
                         ids: u32_at(run, 8)?,
