@@ -12,7 +12,7 @@ use crate::logs::first_member_ms;
 
 /// Declares the queue again some time after each of its deletions. It never ends.
 pub(super) async fn keep(cx: Context, id: QueueId) {
-    for count in 0.. {
+    for count in 0..usize::MAX {
         let deleted_ms = || ledger::with(|it| it.deletions_ms(Stage::Queue(id)).nth(count));
         let is_deleted = || deleted_ms().is_some();
         cx.world.wait_until(u64::MAX, is_deleted).await;
@@ -40,7 +40,7 @@ pub(super) async fn keep(cx: Context, id: QueueId) {
 /// Like [`keep`], for a queue that a crash of a standalone node has brought back after its deletion.
 pub(super) async fn keep_after_crash(cx: Context, id: QueueId) {
     let stage = Stage::Queue(id);
-    for count in 0.. {
+    for count in 0..usize::MAX {
         let deleted_ms = || ledger::with(|it| it.deletions_after_return_ms(stage).nth(count));
         (cx.world.wait_until(u64::MAX, || deleted_ms().is_some())).await;
         if let Some(from_ms) = deleted_ms() {
