@@ -128,7 +128,7 @@ fn defaults(config: &Config) -> Vec<String> {
             _ => spec.kind.set(&mut draft, "", value).is_ok(),
         });
         draft.explicit = config.explicit.clone();
-        is_valid && draft == actual
+        is_valid && draft.config == actual.config
     };
     all()
         .filter(|spec| !spec.default.is_empty() && !given.contains(&spec.name))

@@ -26,12 +26,12 @@ fn offer(draft: &mut Draft, name: &str) {
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::list(
         "auth_mechanisms.$name",
-        "PLAIN, AMQPLAIN",
+        "PLAIN, AMQPLAIN, ANONYMOUS",
         (
             |c| c.access.mechanisms.clear(),
             Kind::Text(|c, name| offer(c, &name)),
         ),
-        "`PLAIN`, `AMQPLAIN`, `EXTERNAL` or `ANONYMOUS`, in the order they are offered. `ANONYMOUS` is offered only over AMQP 1.0, also when no mechanism is given.",
+        "`PLAIN`, `AMQPLAIN`, `EXTERNAL` or `ANONYMOUS`, in the order they are offered. `ANONYMOUS` is offered only over AMQP 1.0.",
     ),
     KeySpec::list(
         "loopback_users.$user",

@@ -220,10 +220,10 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
         "dn_lookup_base" set!(Text, ldap.dn_lookup_base), "The DN below which users are looked up.";
         "dn_lookup_bind" set!(OneOf(BIND, is_anonymous), ldap.dn_lookup_bind.is_anonymous), "The identity of the lookup. With `as_user`, the default, it follows the user's bind.";
         "dn_lookup_bind.user_dn" set!(Text, ldap.dn_lookup_bind.user_dn), "A service account for the lookup, which then precedes the user's bind.";
-        "dn_lookup_bind.password" set!(Text, ldap.dn_lookup_bind.password), "That account's password.";
+        "dn_lookup_bind.password" set!(Text, ldap.dn_lookup_bind.password), "The service account's password.";
         "other_bind" set!(OneOf(BIND, is_anonymous), ldap.other_bind.is_anonymous), "The identity of queries; `as_user` when not given.";
         "other_bind.user_dn" set!(Text, ldap.other_bind.user_dn), "A service account for queries.";
-        "other_bind.password" set!(Text, ldap.other_bind.password), "That account's password.";
+        "other_bind.password" set!(Text, ldap.other_bind.password), "The service account's password.";
         "group_lookup_base" set!(Text, ldap.group_lookup_base), "The DN below which nested groups are searched; `dn_lookup_base` when not given.";
         "queries.vhost_access" set!(Text, ldap.queries.vhost_access), "The [query](../operate/ldap.md#queries) that admits to a virtual host; all users are admitted when not given.";
         "queries.resource_access" set!(Text, ldap.queries.resource_access), "The query for queues and exchanges; everything is allowed when not given.";

@@ -8,7 +8,7 @@ use crate::kind::Kind;
 use crate::{PartitionHandling, PeerDiscovery, TlsVersion};
 
 pub(super) const NOT_FOR_DISCOVERY: &str = "Leveret's peer discovery does not use this.";
-const ALL_INTERFACES: &str = "RabbitMQ's default is every interface.";
+const ALL_INTERFACES: &str = "The listener's interface.";
 const SOME_CERTIFICATE: &str = "PEM file of the TLS port's certificate; that of `ssl_options` when neither it nor the key is given.";
 const PORT_MAX: u64 = u16::MAX as u64;
 const BACKENDS: &[&str] = &[
@@ -129,12 +129,12 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     KeySpec::used(
         "cluster.queue_groups",
-        "8",
+        "",
         Kind::Int(1, 32, "groups", |c, n| {
             c.explicit.queue_groups = true;
             c.cluster.queue_groups = n as u8;
         }),
-        "Leveret's own: Raft groups that durable queues are spread over, and as many for the others. Each has one leader, which works on one core at a time. The cluster permanently uses the value of the initial member whose name sorts first. A standalone node spreads new queues over 4 groups, or over more if this is set higher.",
+        "Leveret's own: the number of Raft groups for durable queues, and of those for the others. Each works on one core at a time. When not given, a cluster has 8, and the queues for calls may [share one](../operate/sizing.md#cpu). The cluster permanently uses the value of the initial member whose name sorts first. A standalone node has 4 groups, or more if this key asks for more.",
     ),
     KeySpec::used(
         "cluster.zone",
@@ -302,7 +302,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.ssl.keyfile",
         "",
         Kind::Existing(|c, path| c.management.tls.key_file = Some(path)),
-        "PEM file of its key.",
+        "PEM file of that certificate's private key.",
     ),
     KeySpec::used(
         "management.ssl.cacertfile",
@@ -412,7 +412,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "prometheus.ssl.keyfile",
         "",
         Kind::Existing(|c, path| c.prometheus.tls.key_file = Some(path)),
-        "PEM file of its key.",
+        "PEM file of that certificate's private key.",
     ),
     KeySpec::used(
         "prometheus.ssl.cacertfile",

@@ -66,7 +66,7 @@ macro_rules! keys {
             $($rest $default $kind, $meaning;)*
             "ssl_options.cacertfile" "" set!(Existing, $registry.tls.cacertfile), "The CA certificates that verify the server; the system's when not given.";
             "ssl_options.certfile" "" set!(Existing, $registry.tls.certfile), "The client certificate.";
-            "ssl_options.keyfile" "" set!(Existing, $registry.tls.keyfile), "Its private key.";
+            "ssl_options.keyfile" "" set!(Existing, $registry.tls.keyfile), "The client certificate's private key.";
             "ssl_options.password" "" set!(Text, $registry.tls.files.password), PASSWORD;
             "ssl_options.verify" "" Kind::OneOf(&["verify_peer", "verify_none"], |c, mode| c.discovery.$registry.tls.verify = Some(mode == "verify_peer")), "`verify_peer` when not given.";
             "ssl_options.crl_check" "" Kind::OneOf(CRL_MODES, |c, mode| c.discovery.$registry.tls.files.crl_check = Some(mode.into())), REVOCATION;

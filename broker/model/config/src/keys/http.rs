@@ -7,7 +7,7 @@ use crate::kind::Kind;
 use crate::restrictions::lower;
 use crate::{ListenHost, TlsVersion};
 
-const CONNECTIONS: &str = "Open connections, with and without TLS together. The lower of the two keys applies, and at most 256.";
+const CONNECTIONS: &str = "Open connections of the service, with and without TLS together. The lower of its two keys applies, and at most 256.";
 const OLD_NAME: &str = "The old name of the `management.ssl` key.";
 
 /// The key `$key.$version`, which limits the TLS versions of `$service`.

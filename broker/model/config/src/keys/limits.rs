@@ -22,7 +22,7 @@ const LEADER_LOCATOR: Kind = Kind::Choice(&[
     ("random", |c| locate(c, LeaderLocator::Random)),
 ]);
 
-const LEADER_LOCATOR_MEANING: &str = "In a cluster. `client-local`: a client's new queue goes to a group that its node leads then, so that messages need not pass through another node. Other values spread queues over all groups. Without this key, the queues for calls [share a group](../operate/sizing.md#cpu) in a small cluster, and are otherwise client-local.";
+const LEADER_LOCATOR_MEANING: &str = "With `client-local`, a client's new queue goes to a group that its node leads, so that messages need not pass through another node. Other values spread queues over all groups. Without this key, the queues for calls [share a group](../operate/sizing.md#cpu) in a small cluster, and are otherwise client-local.";
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
@@ -31,7 +31,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(0, u64::MAX, "seconds", |c, n| {
             c.limits.heartbeat_s = u16::try_from(n).unwrap_or(u16::MAX);
         }),
-        "Proposed heartbeat interval; 0 proposes none. At most 65535 count.",
+        "Proposed heartbeat interval; 0 proposes none. A higher value than 65535 counts as 65535.",
     ),
     KeySpec::used(
         "frame_max",
@@ -43,12 +43,12 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     KeySpec::used(
         "initial_frame_max",
-        "4096",
+        "",
         Kind::FrameBytes(4096, 1 << 24, |c, n| {
             c.explicit.initial_frame_max = true;
             c.limits.initial_frame_max = u32::try_from(n).unwrap_or(u32::MAX);
         }),
-        "Largest frame until the client has tuned the connection.",
+        "Largest frame until the client has tuned the connection. When not given: 4096, or 131072 if a backend accepts tokens.",
     ),
     KeySpec::used(
         "channel_max",
@@ -70,7 +70,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "max_message_size",
         "134217728",
         Kind::Bytes(1, 536_870_912, |c, n| c.limits.max_message_size = n),
-        "Largest body of a message; more than 240 MiB count as 240 MiB, in a cluster more than 60 MiB as 60 MiB.",
+        "Largest body of a message. A standalone node caps it at 240 MiB, and a cluster at 60 MiB.",
     ),
     KeySpec::used(
         "vm_memory_high_watermark.absolute",
@@ -86,7 +86,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Ratio(0.0, 100.0, |c, n| {
             c.resources.memory_high_watermark = Limit::Relative(n)
         }),
-        "The same as a share of the machine's (or control group's) memory. A node ignores it, with a warning, if `absolute` is set too, unless only this key is given with `--set`.",
+        "The same as a share of the machine's (or control group's) memory. `absolute` [takes precedence](#where-settings-come-from).",
     ),
     KeySpec::used(
         "vm_memory_high_watermark_paging_ratio",
@@ -98,7 +98,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "total_memory_available_override_value",
         "",
         Kind::Bytes(1, u64::MAX, |c, n| c.resources.total_memory_bytes = Some(n)),
-        "The machine's memory, said instead of found.",
+        "Replaces the detected size of the machine's memory.",
     ),
     KeySpec::used(
         "memory_monitor_interval",
@@ -106,7 +106,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(1, TIME_MS_MAX, "milliseconds", |c, ms| {
             c.resources.monitor_interval_ms = ms
         }),
-        "How often memory and disk are looked at.",
+        "How often the node checks its memory and free disk space.",
     ),
     KeySpec::used(
         "disk_free_limit.absolute",
@@ -123,7 +123,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Ratio(0.0, 1000.0, |c, n| {
             c.resources.disk_free_limit = Limit::Relative(n)
         }),
-        "The same as a multiple of the machine's memory. A node ignores it, with a warning, if `absolute` is set too, unless only this key is given with `--set`.",
+        "The same as a multiple of the machine's memory. `absolute` [takes precedence](#where-settings-come-from).",
     ),
     KeySpec::used(
         "channel_tx_message_max",
@@ -210,13 +210,13 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     KeySpec::used(
         "queue_master_locator",
-        "balanced",
+        "",
         LEADER_LOCATOR,
         LEADER_LOCATOR_MEANING,
     ),
     KeySpec::used(
         "queue_leader_locator",
-        "balanced",
+        "",
         LEADER_LOCATOR,
         LEADER_LOCATOR_MEANING,
     ),

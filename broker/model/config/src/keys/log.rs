@@ -73,13 +73,13 @@ pub(super) const KEYS: &[KeySpec] = &[
         "log.console",
         "true",
         Kind::Flag(|c, on| (c.log.console, c.explicit.console) = (on, true)),
-        "Log to the console. RabbitMQ's default is a file.",
+        "Logs to the console. When not given, a node under systemd that has `log.journald` does not.",
     ),
     KeySpec::used(
         "log.console.level",
-        "info",
+        "",
         Kind::Level(|c, level| (c.log.console_level, c.explicit.console_level) = (level, true)),
-        "Least severe level that the console shows.",
+        "Least severe level that the console shows; that of each category when not given.",
     ),
     KeySpec::used(
         "log.console.stdio",
@@ -120,9 +120,9 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     KeySpec::used(
         "log.file.level",
-        "info",
+        "",
         Kind::Level(|c, level| (c.log.file_level, c.explicit.file_level) = (level, true)),
-        "Least severe level that the file gets.",
+        "Least severe level that the file gets; that of each category when not given.",
     ),
     KeySpec::used(
         "log.file.formatter",
@@ -185,9 +185,9 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     KeySpec::used(
         "log.default.level",
-        "info",
+        "",
         Kind::Level(|c, level| (c.log.level, c.explicit.log_level) = (level, true)),
-        "Least severe level of a category without its own.",
+        "Least severe level of a category without its own. When not given: that of the output, or else `info`.",
     ),
     category!("connection"),
     category!("channel"),

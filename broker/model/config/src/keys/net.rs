@@ -44,7 +44,7 @@ pub(super) const KEYS: &[KeySpec] = &[
             |c| c.net.tcp_listeners.clear(),
             Kind::Listen(|c, addr| c.net.tcp_listeners.push(addr)),
         ),
-        "AMQP without TLS. A port alone listens on every interface. RabbitMQ's default is every interface.",
+        "AMQP without TLS. A port alone listens on every interface.",
     ),
     KeySpec::used(
         "listeners.tcp",

@@ -95,40 +95,44 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
     }
 }
 
-#[test]
-fn documented_defaults_match_the_real_ones() {
-    for spec in all().filter(|spec| !spec.default.is_empty() && spec.reset.is_none()) {
-        assert_eq!(after(spec, spec.default), before(), "{}", spec.name);
-    }
+/// Whether the node may record in `Config::explicit` that this key was given. Each of these keys
+/// acts differently from its absence only together with another setting, such as a TLS port, a list
+/// of enabled plugins or `log.journald`. Any other key that is recorded has no default to document.
+fn may_be_recorded(name: &str) -> bool {
+    let names = [
+        "auth_mechanisms.$name",
+        "leveret.compatibility",
+        "leveret.event_exchange",
+        "log.console",
+        "management.tcp.ip",
+        "management.tcp.port",
+        "prometheus.tcp.ip",
+        "prometheus.tcp.port",
+    ];
+    names.contains(&name) || name.starts_with("leveret.plugins.")
 }
 
 #[test]
-fn listed_defaults_are_the_default() {
-    for (name, values) in [
-        ("listeners.tcp.$name", &["127.0.0.1:5672"][..]),
-        ("auth_mechanisms.$name", &["PLAIN", "AMQPLAIN"]),
-    ] {
-        let spec = all().find(|spec| spec.name == name).unwrap();
-        assert_eq!(spec.default, values.join(", "));
-        let mut config = Draft::default();
-        spec.reset.unwrap()(&mut config);
-        for value in values {
-            spec.kind.set(&mut config, "", value).unwrap();
+fn writing_out_a_documented_default_changes_nothing() {
+    let mut expected = Draft::default();
+    expected.complete();
+    for spec in all().filter(|spec| !spec.default.is_empty()) {
+        let mut draft = Draft::default();
+        if let Some(reset) = spec.reset {
+            reset(&mut draft);
         }
-        config.explicit = Default::default();
-        assert_eq!(config, Draft::default(), "{name}");
-    }
-    for (name, user) in [
-        ("loopback_users.$user", "guest"),
-        ("default_user_tags.$tag", "administrator"),
-    ] {
-        let spec = all().find(|spec| spec.name == name).unwrap();
-        assert_eq!(spec.default, user);
-        let mut config = Draft::default();
-        spec.reset.unwrap()(&mut config);
-        assert_ne!(config, Draft::default());
-        spec.kind.set(&mut config, user, "true").unwrap();
-        assert_eq!(config, Draft::default(), "{name}");
+        for value in spec.default.split(", ") {
+            let result = match spec.kind {
+                Kind::NamedFlag(_) => spec.kind.set(&mut draft, value, "true"),
+                _ => spec.kind.set(&mut draft, "", value),
+            };
+            assert_eq!(result, Ok(()), "{} = {value}", spec.name);
+        }
+        draft.complete();
+        if may_be_recorded(spec.name) {
+            draft.explicit = Default::default();
+        }
+        assert_eq!(draft.config, expected.config, "{}", spec.name);
     }
 }
 
