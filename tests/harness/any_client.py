@@ -94,9 +94,10 @@ class Amqp091(Client):
         deadline = time.monotonic() + DEADLINE_S
         while not self.deliveries:
             assert time.monotonic() < deadline, "no message arrives"
-            if self.channel.is_closed:
-                raise ConnectionError("the channel is closed")
-            self.connection.process_data_events(1)
+            try:
+                self.connection.process_data_events(1)
+            except pika.exceptions.ChannelClosedByBroker as error:
+                raise ConnectionError("the channel is closed") from error
         _, method, _, body = self.deliveries.pop(0)
         self.channel.basic_ack(method.delivery_tag)
         return bytes(body)

@@ -1,7 +1,7 @@
 """oslo.messaging's own functional tests, from its installed package, against any transport URL.
 
 `interop/oslo-functional.txt` is what passes on RabbitMQ 3.10.8. Left out is test_rabbitmq.py: it starts a cluster of
-three RabbitMQ nodes itself. The suite is run by stestr, as its authors do; pytest would not see its scenarios.
+three RabbitMQ nodes itself. So are the tests for Kafka. The suite is run by stestr, as its authors do; pytest would not see its scenarios.
 """
 
 import io
@@ -69,7 +69,7 @@ def run_suite(url, source, alone=IMPATIENT, only_those=False):
     found = {} if only_those else run("--concurrency", str(WORKERS), "--exclude-list", "alone")
     if alone:
         found |= run("--concurrency", "1", "--include-list", "alone")
-    return found
+    return {test: outcome for test, outcome in found.items() if ".test_kafka_" not in test}
 
 
 def statuses(stream):

@@ -104,6 +104,11 @@ class Worker:
     def wait(self, holds):
         until(lambda: self.connection.process_data_events() or holds(), "the channel has the expected state")
 
+    def await_timeout(self, holds=lambda: False):
+        """Waits until the broker closes the channel for a late ack, and fails if `holds` comes first."""
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="delivery acknowledgement"):
+            self.wait(holds)
+
     def await_counts(self, queue, ready, consumers=0):
         def counts():
             found = self.other.queue_declare(queue, passive=True).method
@@ -208,8 +213,8 @@ def test_channel_closes_by_default_and_without_cancel_notifications(node, worker
         worker.consume(worker.queue(b"older"), 1, consumer_timeout=600_000)
         worker.consume(worker.queue(b"a"), consumer_timeout=1)
         plain.consume(plain.queue(b"a", consumer_timeout_action="cancel"), consumer_timeout=1)
-        worker.wait(lambda: worker.channel.is_closed)
-        plain.wait(lambda: plain.channel.is_closed)
+        worker.await_timeout()
+        plain.await_timeout()
 
 
 def test_own_timeout_of_0_is_ignored(node, worker):
@@ -230,7 +235,7 @@ def test_late_consumer_with_a_blocked_publish_is_closed(node, worker):
         try:
             blocked.wait(lambda: blocked.channel.basic_publish("", "nowhere", b"result") or notices)
             expire(node, queue, "requeue")
-            blocked.wait(lambda: blocked.channel.is_closed or len(got) > 1)
+            blocked.await_timeout(lambda: len(got) > 1)
             assert len(got) == 1
             worker.await_counts(queue, 1)
         finally:
