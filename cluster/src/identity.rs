@@ -9,7 +9,7 @@
 //!  | LEVIDENT | u32     | u8    | u8          | u8     | u8   | uuid    | uuid    | u64  | u64          |      | u32
 //! ```
 //!
-//! Integers are little-endian. A group count of [`QUEUE_GROUPS_DEFAULT`] is written as zero. An
+//! Integers are little-endian. A group count of `QUEUE_GROUPS_DEFAULT` is written as zero. An
 //! update writes a new file, syncs it, renames it and syncs the directory, so a crash leaves either
 //! the old or the new identity intact.
 

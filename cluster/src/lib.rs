@@ -15,7 +15,7 @@
 //! - [`version`] decides which builds can work together, and which can open a data directory.
 //!
 //! On a standalone node a group has no Raft: an entry is committed once the journal has it
-//! (durably, if a caller waits for that). In a cluster, the groups named by [`is_raft`] have a
+//! (durably, if a caller waits for that). In a cluster, the groups named by `is_raft` have a
 //! replica on every member unless they are [placed](is_placed), and an entry is committed once a
 //! majority of the group has it.
 

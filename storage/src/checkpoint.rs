@@ -84,7 +84,7 @@ pub enum CheckpointError {
     /// Names have 1 to 100 characters of `a-z 0-9 - _`.
     #[error("{0:?} is not a valid checkpoint name")]
     Name(String),
-    /// The data exceed [`DATA_BYTES_MAX`].
+    /// The data exceed `DATA_BYTES_MAX`.
     #[error("a checkpoint of {0} bytes is over the limit")]
     TooLarge(usize),
 }

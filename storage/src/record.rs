@@ -98,7 +98,7 @@ impl RecordKind {
 pub struct RecordHeader {
     /// The record's type.
     pub kind: RecordKind,
-    /// Caller-defined flags, except for [`FLAGS_RESERVED`].
+    /// Caller-defined flags, except for `FLAGS_RESERVED`.
     pub flags: u8,
     /// The group that owns the record.
     pub group: u32,

@@ -35,7 +35,7 @@ pub(crate) fn end_first_process_on_signals() -> Result<(), String> {
     Ok(())
 }
 
-/// Listens for SIGTERM, SIGINT and the exit of the parent that [`ENDS_WITH_VARIABLE`] names.
+/// Listens for SIGTERM, SIGINT and the exit of the parent that `ENDS_WITH_VARIABLE` names.
 pub fn signals() -> Signals {
     let parent = std::env::var(ENDS_WITH_VARIABLE).ok();
     let parent = parent.and_then(|id| id.parse().ok());

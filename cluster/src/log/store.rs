@@ -122,7 +122,7 @@ pub const STAGED: u64 = 1;
 /// How a store is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mode {
-    /// If set, the metadata group and the replicated queue groups are Raft groups ([`is_raft`]);
+    /// If set, the metadata group and the replicated queue groups are Raft groups (`is_raft`);
     /// otherwise no group is.
     pub clustered: bool,
     /// For tests: the journals have no threads and no clock, and [`LogStore::step`] does their

@@ -183,7 +183,7 @@ impl Link {
     /// Queues a request and returns a future for its reply.
     ///
     /// # Errors
-    /// As [`Link::push`], or [`REQUESTS_MAX`] requests are already in flight.
+    /// As [`Link::push`], or `REQUESTS_MAX` requests are already in flight.
     pub fn begin(
         &self,
         lane: Lane,

@@ -359,7 +359,7 @@ impl Peers {
         self.0.board.status(node)
     }
 
-    /// Sets this node's status, truncated to [`STATUS_BYTES_MAX`], and sends a change to all peers
+    /// Sets this node's status, truncated to `STATUS_BYTES_MAX`, and sends a change to all peers
     /// at once.
     pub fn set_status(&self, blob: Bytes) {
         let end = blob.len().min(STATUS_BYTES_MAX);

@@ -13,7 +13,7 @@
 //!    result.
 //!
 //! A failed transfer restarts, and the next `have` includes the data already staged. While a handle
-//! exists, the sender's log is not purged past its index ([`Sending`]), and the source pins the
+//! exists, the sender's log is not purged past its index (`Sending`), and the source pins the
 //! journal data that it refers to.
 //!
 //! [`memory_source`] and [`MemorySink`] serve a self-contained state, which both sides hold
@@ -135,7 +135,7 @@ impl Sending {
     }
 }
 
-/// Holds the log; see [`Sending`].
+/// Holds the log; see `Sending`.
 #[derive(Debug)]
 pub(crate) struct SendingGuard {
     sending: Arc<Sending>,

@@ -73,7 +73,7 @@ pub struct Frame {
 /// A framing error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Longer than [`BODY_BYTES_MAX`].
+    /// Longer than `BODY_BYTES_MAX`.
     #[error("a frame of {0} bytes is over the limit")]
     TooLong(u32),
     /// Unknown flags, or flags that do not fit the frame.
@@ -160,7 +160,7 @@ impl OutFrame {
     /// Encodes the header and computes the checksum, which reads the body once.
     ///
     /// # Errors
-    /// The body is longer than [`BODY_BYTES_MAX`].
+    /// The body is longer than `BODY_BYTES_MAX`.
     pub fn new(header: Header, body: impl Into<Body>) -> Result<OutFrame, FrameError> {
         let body = body.into();
         let length = body.len();

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The dialler proves itself first, and gets no proof or verdict if it fails. Neither side reads
-//! past the handshake, which is at most [`BYTES_MAX`]. The caller applies the timeout
-//! ([`TIME_MAX`]).
+//! past the handshake, which is at most `BYTES_MAX`. The caller applies the timeout
+//! (`TIME_MAX`).
 
 use std::io;
 use std::time::Duration;

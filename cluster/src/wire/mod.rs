@@ -3,7 +3,7 @@
 //!
 //! - [`hello`]: the encoding of a node's identity and its cookie proof.
 //! - [`handshake`]: exchanges both over a stream, within size limits.
-//! - [`frame`]: the frame encoding and [`frame::FrameReader`].
+//! - [`frame`]: the frame encoding and `frame::FrameReader`.
 //! - [`pieces`]: fragmentation of large bodies.
 //! - `repeats`: leaves out the bytes that an earlier frame had.
 //! - [`sender`]: two priority lanes of outgoing frames, and their writer task.

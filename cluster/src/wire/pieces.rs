@@ -1,6 +1,6 @@
 //! Fragments large bodies, so that they do not block urgent frames.
 //!
-//! A body over [`PIECE_BYTES`] is sent as consecutive frames in the bulk lane, with the same kind,
+//! A body over `PIECE_BYTES` is sent as consecutive frames in the bulk lane, with the same kind,
 //! group and id. Each has [`flags::PIECE`], and the last also has [`flags::LAST`]. Unfragmented
 //! frames may be interleaved. The reader reassembles the fragments into one frame.
 

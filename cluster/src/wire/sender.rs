@@ -3,7 +3,7 @@
 //! A lane keeps the order of each group's frames.
 //!
 //! The urgent lane goes first. An urgent frame waits only for the current
-//! batch ([`BATCH_BYTES`], or one frame of at most a fragment's size), the socket's buffer, and one
+//! batch (`BATCH_BYTES`, or one frame of at most a fragment's size), the socket's buffer, and one
 //! yield to other tasks (`YieldBatcher`).
 
 use std::io::{self, IoSlice};

@@ -32,7 +32,7 @@ impl Wait {
 pub struct NewRecord {
     /// The record's kind, which must not be an internal one.
     pub kind: RecordKind,
-    /// Caller-defined flags. They must not include [`record::FLAGS_RESERVED`].
+    /// Caller-defined flags. They must not include `record::FLAGS_RESERVED`.
     pub flags: u8,
     /// The group that owns the record.
     pub group: u32,

@@ -174,7 +174,7 @@ impl ReadFailures {
         (now_ms < since_ms.unwrap_or(now_ms) + TIMEOUT_MS).then_some(now_ms + RETRY_MS)
     }
 
-    /// Restarts the timeout of [`ReadFailures::retry_get`], because messages were repaired.
+    /// Restarts the timeout of `ReadFailures::retry_get`, because messages were repaired.
     pub fn note_progress(&self) {
         self.waiting_since_ms.store(0, Ordering::Relaxed);
     }

@@ -34,7 +34,7 @@
 //!    without enqueueing it again (`leader/publish.rs`, `leader/refusals.rs`).
 //! 4. The leader gives the consumers their unacked messages back. It resumes delivery when its
 //!    first entry is applied and all reachable nodes have reattached, or after
-//!    [`leader::REATTACH_TIMEOUT_MS`] (`leader/reattach.rs`). Messages that a failed node may have
+//!    `leader::REATTACH_TIMEOUT_MS` (`leader/reattach.rs`). Messages that a failed node may have
 //!    received are delivered again with the redelivered flag.
 //!
 //! # Other modules
@@ -53,9 +53,6 @@
 //! [`Session::committed`]: session::Session::committed
 //! [`Session::set_leader`]: session::Session::set_leader
 //! [`Session::submit_for_client`]: session::Session::submit_for_client
-//! [`Transport`]: session::Transport
-//! [`GroupHost`]: leader::GroupHost
-//! [`GroupHost::propose`]: leader::GroupHost::propose
 //! [`ReplicatedGroup`]: leader::ReplicatedGroup
 //! [`ReplicatedGroup::apply`]: leader::ReplicatedGroup::apply
 //! [`ReplicatedGroup::become_leader`]: leader::ReplicatedGroup::become_leader

@@ -1,5 +1,5 @@
 //! Measures *slices*: stretches of work that hold a group's lock or a thread that serves
-//! connections. A slice longer than [`LONG_SLICE`] is counted and logged.
+//! connections. A slice longer than `LONG_SLICE` is counted and logged.
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};

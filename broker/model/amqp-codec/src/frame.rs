@@ -134,7 +134,7 @@ pub(crate) const fn payload_size_limit(frame_max: u32) -> u32 {
 
 /// Reads the frame that `buf` starts with, and how many octets of `buf` it
 /// takes. `None`: the frame is not whole yet. `frame_max` is the agreed size in
-/// octets with the overhead, 0 for no limit (then [`PAYLOAD_SIZE_CAP`] holds).
+/// octets with the overhead, 0 for no limit (then `PAYLOAD_SIZE_CAP` holds).
 ///
 /// # Errors
 /// See [`FrameError`]. A frame that is too large is refused as soon as its head

@@ -16,7 +16,7 @@
 //!
 //! Invariants: no input makes a function panic; every length is checked
 //! against the bytes that are there before anything is allocated for it;
-//! nesting is bounded by [`field_table::TABLE_DEPTH_MAX`]. Deliberately absent:
+//! nesting is bounded by `field_table::TABLE_DEPTH_MAX`. Deliberately absent:
 //! the order of methods on a channel and the assembly of a message from its
 //! frames, which belong to the connection.
 

@@ -10,7 +10,7 @@
 //! equivalence checks and error texts are the same as for any client.
 //!
 //! Invariants: a change is acknowledged once it is durable. A body is at most
-//! [`server::BODY_BYTES_MAX`] long by default. Blocking work runs on the blocking threads of the
+//! `server::BODY_BYTES_MAX` long by default. Blocking work runs on the blocking threads of the
 //! caller's runtime and holds no broker lock while it writes JSON. Replies contain no user
 //! passwords, and only administrators see their hashes.
 //!

@@ -12,10 +12,10 @@
 //! - `truncate_after` and `purge` append a record without waiting, because records that depend on
 //!   them come later in the stream.
 //! - `save_committed` is a hint for the next start, written at most once per
-//!   [`COMMIT_HINT_ENTRIES`] entries.
+//!   `COMMIT_HINT_ENTRIES` entries.
 //!
 //! Reads are zero-copy: a body refers to the proposer's buffer, the received frame or the mapped
-//! segment. Bodies are cached until applied, up to [`RECENT_BYTES_MAX`] per group.
+//! segment. Bodies are cached until applied, up to `RECENT_BYTES_MAX` per group.
 
 mod adapter;
 mod recent;

@@ -5,7 +5,7 @@
 //! flight. With [`AckMode::OnPublish`], a message is acked once written to the destination's
 //! connection, and may be lost with that connection.
 //!
-//! Messages in flight are bounded by the prefetch count, [`UNCONFIRMED_MAX`], and the destination's
+//! Messages in flight are bounded by the prefetch count, `UNCONFIRMED_MAX`, and the destination's
 //! write backlog. After a refusal, `pace` bounds them further.
 
 mod confirms;

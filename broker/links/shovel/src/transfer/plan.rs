@@ -83,7 +83,7 @@ pub trait Watch {
     /// The destination exchange has routed a message to no queue. It also counts as moved.
     fn dropped(&mut self) {}
     /// What happens to a message that reaches no queue. With [`Unroutable::Keep`], the owner must
-    /// watch [`super::Transfer::needs_redelivery`].
+    /// watch `Transfer::needs_redelivery`.
     fn unroutable(&self) -> Unroutable {
         Unroutable::Drop
     }

@@ -14,7 +14,7 @@ pub enum TableError {
     #[error("field table has a value of the unknown type {}", .0.escape_ascii())]
     UnknownType(u8),
     /// There are more tables and arrays inside each other than
-    /// [`TABLE_DEPTH_MAX`].
+    /// `TABLE_DEPTH_MAX`.
     #[error("field table is nested deeper than {TABLE_DEPTH_MAX} levels")]
     TooDeep,
     /// The table has more octets than [`TABLE_SIZE_MAX`].

@@ -20,7 +20,7 @@
 //!
 //! An owned [`FieldTable`] keeps the order and the duplicates it was received
 //! with. [`TableRef`] looks into the octets of a table without decoding it.
-//! Bounds: [`TABLE_SIZE_MAX`] octets, [`TABLE_DEPTH_MAX`] levels.
+//! Bounds: [`TABLE_SIZE_MAX`] octets, `TABLE_DEPTH_MAX` levels.
 
 mod compare;
 mod decode;

@@ -159,7 +159,7 @@ fn items<T: Send + Sync + 'static>(
 
 impl Topology {
     /// Exports all definitions. `product_version` is the broker's version. URIs in parameters keep
-    /// their passwords; [`super::hide_exported`] removes them.
+    /// their passwords; `hide_exported` removes them.
     pub fn export_definitions(&self, product_version: &str) -> Exported {
         let each = |of: fn(&VHost) -> Vec<Value>| -> Vec<Value> {
             self.vhosts.values().flat_map(of).collect()

@@ -122,7 +122,8 @@ impl QueueReports {
         self.queues.group_handle(group)?.peek(queue, skip, count)
     }
 
-    /// The name of the node that serves a queue. `None` in the same cases as [`Self::leader_id`].
+    /// The name of the node that serves a queue. `None` if its group has no leader, or if this node
+    /// is in a minority and cannot know.
     pub fn leader_of(&self, queue: &QueueInfo) -> Option<String> {
         let Some(group) = self.queues.replicated_group(queue.group) else {
             return Some(self.base.name().to_owned());

@@ -50,7 +50,7 @@ pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>
     answer.await.map_err(|e| e.to_string())?
 }
 
-/// The handler of [`handle_external`] requests, for the listener of a standalone node.
+/// The handler of `handle_external` requests, for the listener of a standalone node.
 pub fn external_commands(node: &Arc<Node>) -> leveret_cluster::bootstrap::standalone::Commands {
     let node = Arc::downgrade(node);
     Box::new(move |command| Box::pin(handle_external(node.clone(), command)))
