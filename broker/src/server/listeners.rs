@@ -97,7 +97,6 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                 let last_ms = std::mem::replace(&mut disconnected_ms, node.now_ms());
                 let mut since_ms = last_ms.saturating_sub(OPENING_MAX_MS);
                 if let Some(open) = open {
-                    // Scripts written for 0.1.0 count the words in parentheses.
                     tracing::warn!(
                         "closing all client connections (clients are sent away): {reason}; their \
                          unacknowledged messages are requeued. {advice}"
