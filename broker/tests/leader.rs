@@ -26,7 +26,7 @@ use leveret_replication::{
     LeasePeriod, RefusedPublishes, SettleMode, Settlement, ToLeader, Transport,
 };
 use leveret_storage::disk::sim::SimDisk;
-use leveret_storage::{Journal, JournalConfig};
+use leveret_storage::{Journal, JournalConfig, RecordKind};
 use parking_lot::Mutex;
 
 const QUEUE: QueueId = 5;
@@ -303,9 +303,21 @@ impl Group {
             let mut index = self.index.lock();
             *index += 1;
             let at = (self.leader.term, *index);
+            // A dead letter that has waited for its horizon is read again.
+            let journal = self.group.store().journal();
+            let stored = journal.append(
+                RecordKind::Entry,
+                0,
+                256,
+                at.1,
+                at.0,
+                payload.clone(),
+                false,
+            );
+            let location = Location(stored.expect("room in the journal").to_u64());
             let applied = self
                 .group
-                .apply(at, &payload, Location(*index), Location(0), NOW_MS);
+                .apply(at, &payload, location, Location(0), NOW_MS);
             drop(index);
             applied.expect("a well-formed entry");
             self.group.proposal_ended();
@@ -1950,6 +1962,8 @@ fn get_expires_a_large_backlog_in_slices() {
     assert_eq!(answers(), 0);
     assert!((1..6000).contains(&ready()));
     assert!(group.group.next_timer_ms() <= late_ms + 1);
+    // The first dead letters wait for their horizon, and hold the others back.
+    group.expires_messages();
     group.group.tick(late_ms + 1);
     assert_eq!((answers(), ready()), (1, 0));
 }

@@ -17,6 +17,9 @@ use crate::nodes::*;
 
 fn hello(node: u64, purpose: Purpose) -> Hello {
     let me = me(node);
+    // The nonce announces that the node supports only version 9.
+    let mut nonce = [9; 32];
+    nonce[..12].copy_from_slice(b"VERSIONS\x09\0\x09\0");
     Hello {
         purpose,
         cluster: me.cluster,
@@ -24,7 +27,7 @@ fn hello(node: u64, purpose: Purpose) -> Hello {
         disk_id: me.disk_id,
         boot: me.boot,
         name: me.name,
-        nonce: [9; 32],
+        nonce,
     }
 }
 

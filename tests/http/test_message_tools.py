@@ -404,8 +404,14 @@ def test_move_passes_a_deduplication_window(api, queue, channel):
     api.delete(f"/policies/%2F/{source.name}")
 
 
+@pytest.fixture
+def deep_tables(monkeypatch):
+    """Lets pika send and receive tables that are nested more than 32 deep."""
+    monkeypatch.setattr("pika.data._MAX_FIELD_NESTING_DEPTH", 200)
+
+
 @one_node
-def test_export_and_import_keep_every_property_and_header_type(queue, channel, tmp_path):
+def test_export_and_import_keep_every_property_and_header_type(queue, channel, tmp_path, deep_tables):
     raw = {"base64": "/wA="}
     typed = [
         ["bool", True], ["byte", -1], ["unsignedbyte", 255], ["short", -2], ["unsignedshort", 65535], ["signedint", -3], ["unsignedint", 2**32 - 1],
@@ -463,7 +469,7 @@ def test_every_json_form_of_a_message_is_read_again(queue, channel):
 
 
 @one_node
-def test_headers_beyond_the_depth_of_json_are_read_again(queue, channel):
+def test_headers_beyond_the_depth_of_json_are_read_again(queue, channel, deep_tables):
     source, deep = queue(), {}
     for _ in range(50):
         deep = {"inner": deep}

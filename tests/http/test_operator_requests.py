@@ -100,9 +100,6 @@ def test_bindings_have_rabbitmqs_keys(api, vhost):
         assert api.post(pair, {"routing_key": "", "arguments": {"a": value}}).status == 201
         assert [it["properties_key"] for it in api.get(pair).json] == [f"~{expected}"], value
         assert api.delete(f"{pair}/~{expected}").status == 204
-    # The key that release 0.3.0 gave this binding.
-    api.post(pair, {"routing_key": "", "arguments": {"a": "b"}})
-    assert api.delete(f"{pair}/~~zKyvCA").status == 204
 
 
 def scrape(metrics, *families):

@@ -97,7 +97,7 @@ mod tests {
         let refused = checkpoint::decode(encode(NEWEST).into(), Path::new("f")).unwrap_err();
         assert!(matches!(
             refused,
-            CheckpointError::UnsupportedVersion { found: 2, .. }
+            CheckpointError::UnsupportedVersion { found, .. } if found == u32::from(NEWEST)
         ));
     }
 

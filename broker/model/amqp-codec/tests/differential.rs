@@ -38,7 +38,9 @@ fn methods() {
             .run(&common::plain_payload(class, id), |payload| {
                 let method = Method::decode(&payload).unwrap();
                 let mut framed = Vec::new();
-                put_method(&mut framed, 7, &method);
+                // The methods of the class `connection` belong on channel 0.
+                let channel = if class == 10 { 0 } else { 7 };
+                put_method(&mut framed, channel, &method);
                 prop_assert_eq!(through_the_other(&framed), framed, "{}", method.name());
                 Ok(())
             })

@@ -21,9 +21,9 @@ pub fn short_bytes() -> BoxedStrategy<ShortStr> {
     .boxed()
 }
 
-/// Short strings that are UTF-8.
+/// Short strings that are UTF-8 and have no NUL, which the crate amq-protocol refuses.
 pub fn short_text() -> BoxedStrategy<ShortStr> {
-    vec(any::<char>(), 0..60)
+    vec(prop::char::range('\x01', char::MAX), 0..60)
         .prop_map(|chars| ShortStr::truncated(chars.into_iter().collect::<String>().as_bytes()))
         .boxed()
 }
