@@ -38,8 +38,8 @@ def cluster_id(node: Leveret) -> bytes:
 
 
 def contents(node: Leveret) -> dict[Path, bytes]:
-    """The digest of each file, and an empty one for each folder."""
-    return {path: hashlib.sha256(path.read_bytes()).digest() if path.is_file() else b"" for path in node.data_dir.rglob("*")}
+    """The digest of each file, and an empty one for each folder. The sockets that a killed node has left do not count."""
+    return {path: hashlib.sha256(path.read_bytes()).digest() if path.is_file() else b"" for path in node.data_dir.rglob("*") if not path.is_socket()}
 
 
 def rewrite_entry(node: Leveret, marker: bytes, change: Callable[[bytes], bytes]) -> tuple[int, int, int]:

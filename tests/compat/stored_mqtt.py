@@ -13,7 +13,9 @@ def listen(nodes: Any) -> None:
     node = nodes.nodes[0]
     node.ports = {"mqtt": free_port()}
     node.settings["mqtt.listeners.tcp.default"] = f"{node.host}:{node.ports['mqtt']}"
-    node.settings["mqtt.max_session_expiry_interval_seconds"] = "infinity"
+    # Any node may lead the metadata, and would end the empty sessions once a fixture is a day old.
+    for member in nodes.nodes:
+        member.settings["mqtt.max_session_expiry_interval_seconds"] = "infinity"
 
 
 def write(nodes: Any, name: str) -> None:
