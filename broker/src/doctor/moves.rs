@@ -8,6 +8,7 @@ pub(super) fn gather(topology: &Topology, facts: &mut Facts) {
     let nodes = topology.nodes().count();
     for queue in topology
         .queues()
+        .filter(|queue| !queue.is_ending())
         .filter(|queue| !wishes.contains_key(&queue.id) && topology.is_misplaced(queue))
     {
         facts.misplaced_queues.insert(queue.id.0);

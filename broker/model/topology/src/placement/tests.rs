@@ -63,6 +63,21 @@ fn nothing_is_placed_before_version_4_or_unasked() {
 }
 
 #[test]
+fn ending_queue_asks_for_no_more_replicas_than_it_has() {
+    let mut state = cluster(5, 10);
+    let group = declare(&mut state, sized("q", 3));
+    let outcome = state.apply(Command::DeleteQueue(crate::DeleteQueue {
+        vhost: "/".into(),
+        name: "q".into(),
+        id: None,
+        keeps_letters: true,
+    }));
+    let ending = &outcome.queues_changed[0].after;
+    assert!(ending.is_ending() && ending.group == group);
+    assert!(!state.topology.lacks_replicas(ending));
+}
+
+#[test]
 fn default_applies_unless_a_queue_asks_for_every_node() {
     let mut state = cluster(5, 4);
     state.apply(PlacementChange::Describe {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Wish;
 use super::change::is_durable;
 use crate::model::{Arguments, Marks, QueueId, QueueInfo};
+use crate::ops::ending::is_ownerless;
 use crate::placement::{ReplicaClass, ReplicaRequest};
 use crate::policy::Effective;
 use crate::setting::TARGET_GROUP_SIZE;
@@ -45,6 +46,10 @@ impl Topology {
     /// Whether a queue's group has fewer replicas than the queue asks for, or none on a node that
     /// it names. Only a move changes that.
     pub fn lacks_replicas(&self, queue: &QueueInfo) -> bool {
+        // An ownerless queue has lost its policies with its name, and stays in its group.
+        if is_ownerless(&queue.name) {
+            return false;
+        }
         if self.class_in(queue.group).is_none() || !self.is_misplaced(queue) {
             return false;
         }
