@@ -38,7 +38,6 @@ ALLOWED = {
 
 # Crates that must not come in, each with the reason.
 BANNED = {
-    "aws-lc-sys": "rustls is built with ring; two crypto libraries are one too many, and this one needs cmake",
     "native-tls": "TLS is rustls",
     "openssl": "TLS is rustls",
     "openssl-sys": "TLS is rustls",

@@ -10,7 +10,7 @@ use pkcs8::der::asn1::{Any, BitStringRef};
 use pkcs8::der::{Decode, Encode, Tag};
 use pkcs8::pkcs5::pbes1::{self, EncryptionScheme};
 use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef};
-use rustls::crypto::ring::sign::any_supported_type;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
 use x509_parser::prelude::SubjectPublicKeyInfo;

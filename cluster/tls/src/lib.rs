@@ -39,10 +39,6 @@ pub use verifier::Verifier;
 pub use watch::{Loaded, Status, Watched, leave_sighup_to_program, poll_at_least_every, status};
 
 /// The cryptography of every TLS endpoint.
-#[expect(
-    deprecated,
-    reason = "ring lacks a post-quantum key exchange, and the keys are loaded with it"
-)]
 pub fn provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    rustls::crypto::aws_lc_rs::default_provider()
 }

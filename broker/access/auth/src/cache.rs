@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use leveret_config::{BackendKind, CacheSettings};
 use parking_lot::Mutex;
-use ring::hmac;
-use ring::rand::SystemRandom;
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SystemRandom;
 
 use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject};
 use crate::guard::Guard;

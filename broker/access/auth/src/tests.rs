@@ -10,7 +10,7 @@ use leveret_config::Config;
 use leveret_stats::Logins;
 use leveret_topology::{AccessRequest, ExternalPermissions, Permission, Resource, Topology};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use ring::signature::{Ed25519KeyPair, KeyPair};
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 
 use crate::backend::now_ms;
@@ -76,7 +76,7 @@ fn unsigned(header: &Value, claims: &Value) -> String {
 
 impl Signer {
     pub(crate) fn new(id: &'static str) -> Signer {
-        let seed = ring::digest::digest(&ring::digest::SHA256, id.as_bytes());
+        let seed = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, id.as_bytes());
         Signer(
             id,
             Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).unwrap(),
@@ -223,10 +223,10 @@ fn expired_unsigned_forged_and_wrong_audience_tokens_are_refused() {
     let signed = |changes| signer.sign(&claims(changes));
     let with_public_key_as_secret = {
         let signed = unsigned(&json!({"alg": "HS256", "kid": "k"}), &valid);
-        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.1.public_key().as_ref());
+        let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, signer.1.public_key().as_ref());
         format!(
             "{signed}.{}",
-            BASE64.encode(ring::hmac::sign(&key, signed.as_bytes()))
+            BASE64.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes()))
         )
     };
     for (token, reason) in [

@@ -36,7 +36,6 @@ impl Jwt<'_> {
 
     /// Checks the signature, `exp` and `nbf`.
     pub(super) fn verify(&self, key: &DecodingKey, requires_expiry: bool) -> Result<(), Denial> {
-        super::crypto::install();
         let mut rules = Validation::new(self.header.alg);
         rules.required_spec_claims.retain(|_| requires_expiry);
         // The audience has selected the resource server.
@@ -153,8 +152,8 @@ mod tests {
         for key in keys.map(|jwk| key_from_jwk(jwk).unwrap()) {
             for alg in ["HS256", "RS256", "PS512", "ES256", "ES384", "EdDSA"] {
                 let signed = URL_SAFE_NO_PAD.encode(json!({"alg": alg}).to_string()) + ".e30";
-                let empty = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"");
-                let tag = URL_SAFE_NO_PAD.encode(ring::hmac::sign(&empty, signed.as_bytes()));
+                let empty = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"");
+                let tag = URL_SAFE_NO_PAD.encode(aws_lc_rs::hmac::sign(&empty, signed.as_bytes()));
                 let token = format!("{signed}.{tag}");
                 let verified = Jwt::parse(token.as_bytes()).unwrap().verify(&key, false);
                 assert_eq!(verified, Err(refused("the token's signature is invalid")));

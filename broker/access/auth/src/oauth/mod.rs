@@ -1,7 +1,6 @@
 //! The OAuth 2 backend: the password is a signed access token, whose scopes are the permissions.
 
 mod claims;
-mod crypto;
 mod jwt;
 mod provider;
 mod scopes;
