@@ -92,6 +92,8 @@ impl GroupHost for World {
         }
     }
 
+    fn transactions_changed(&self, _: GroupId) {}
+
     fn dead_letter(&self, _: GroupId, dead: DeadLetter) {
         self.dead.lock().push(dead.seq);
     }

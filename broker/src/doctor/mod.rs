@@ -108,6 +108,10 @@ pub(crate) fn diagnose(
     facts.stuck_dead_letters = stuck
         .map(|(id, report)| (id, (report.messages, report.cause)))
         .collect();
+    let waiting = node.queues().stalled_parts().into_iter();
+    facts.waiting_transactions = waiting
+        .map(|(id, parts)| (id, (parts.transactions, parts.age_ms / 1000)))
+        .collect();
     facts.will_keep = will_keep(node);
     leveret_doctor::diagnose(facts, scope)
 }

@@ -114,6 +114,8 @@ features! {
         LongSelectors = 9,
         /// A durable queue keeps a message that cannot move on as stuck, unless it asks to drop it.
         KeptMessages = 10,
+        /// A transaction commits in one group, which forwards its other parts.
+        AtomicTransactions = 10,
         /// A shovel that waits for confirms keeps a message that reaches no queue.
         KeptByShovels = 10,
         /// A restored stream continues far above its last offset, also if it has messages.

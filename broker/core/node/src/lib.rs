@@ -97,7 +97,7 @@ pub use queues::reports::contents::{QueueCensus, QueueCounts};
 pub use queues::reports::selected::ChangedViews;
 pub(crate) use queues::route_entries::{EntrySink, enqueue_route, groups_of};
 pub use queues::subscription::Subscription;
-pub use queues::transaction::Transaction;
+pub use queues::transaction::{CommitPause, Transaction, WaitingParts};
 pub use queues::vhost_bytes::VhostBytes;
 pub use recovery::local_damage;
 pub use replicas::group_majorities::risk::name_queues;

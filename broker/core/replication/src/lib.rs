@@ -92,7 +92,7 @@ pub use pins::{Pins, SegmentPin};
 pub use protocol::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, ConsumerKey, FromLeader,
     InitialCredit, Item, Malformed, ReceivedBodies, RefusedPublishes, SettleMode, Settlement,
-    ToLeader, packed,
+    StepAction, ToLeader, TransactionStep, packed,
 };
 pub use reader::LocatorBuilder;
 pub use reader::blocks::{Block, BlockRequest};

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use leveret_queue::transaction::Failure;
 use leveret_queue::{ConsumerSlot, GetResult, StreamAnswer};
 
 /// A leader's answer to a request about a queue.
@@ -15,6 +16,8 @@ pub enum QueueReply {
     Got(Option<GetResult>),
     /// The number of messages that a purge or a delete removed.
     Purged(u64),
+    /// The outcome of a transaction's step.
+    Outcome(Result<(), Failure>),
     /// The consumer is cancelled, or its queue no longer exists.
     Ended,
 }

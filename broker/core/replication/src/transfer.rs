@@ -357,6 +357,7 @@ mod tests {
         fn propose(&self, _: GroupId, _: u64, _: Bytes) {}
         fn send_reply(&self, _: SessionId, _: GroupId, _: Leader, _: FromLeader) {}
         fn dead_letter(&self, _: GroupId, _: DeadLetter) {}
+        fn transactions_changed(&self, _: GroupId) {}
         fn unused(&self, _: GroupId, _: QueueId) {}
         fn has_leader_lease(&self, _: GroupId) -> bool {
             true

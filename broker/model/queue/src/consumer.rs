@@ -17,7 +17,7 @@ use self::rounds::{Neighbours, Rounds};
 use crate::account::Reason;
 use crate::queue::Place;
 use crate::ready::{Hot, push_with};
-use crate::{Limiter, Link, PLACES_MAX, Seq, Turn};
+use crate::{Limiter, Link, PLACES_MAX, Seq, SettledRange, Turn};
 
 /// Identifies a consumer in its queue. The generation keeps a stale slot from matching a new
 /// consumer.
@@ -290,6 +290,18 @@ impl Consumer {
         let len = self.unacked.len() as u64;
         let position = |number: u64| number.saturating_sub(self.base).min(len) as usize;
         stragglers.chain(self.unacked.range(position(first)..position(end)).flatten())
+    }
+
+    /// Whether all messages of a range are unacked here.
+    pub fn has_all(&self, range: &SettledRange) -> bool {
+        let count = range.count as usize;
+        let seqs = range.first..range.first.saturating_add(range.count.into());
+        let is_wanted = |hot: &&Hot| seqs.contains(&hot.seq);
+        let hinted = self.held_in(
+            range.number,
+            range.number.saturating_add(range.count.into()),
+        );
+        hinted.filter(is_wanted).count() == count || self.held().filter(is_wanted).count() == count
     }
 
     /// The delivery number from which on `numbers` has at most `max` held messages. It is less than

@@ -216,6 +216,11 @@ pub fn batch(data: &[u8]) {
             } => again.leaving(*queue, *is_conditional),
             Part::Begin { session, number } => again.begin(*session, *number),
             Part::Check { session, number } => again.check(*session, *number),
+            Part::Records {
+                session,
+                number,
+                records,
+            } => again.records(*session, *number, records.to_vec()),
         }
     }
     assert_eq!(again.finish(None), payload);

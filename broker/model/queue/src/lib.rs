@@ -49,6 +49,7 @@ mod streams;
 mod table;
 mod tags;
 mod tenant;
+pub mod transaction;
 mod ttl;
 pub mod varint;
 

@@ -167,6 +167,6 @@ pub(crate) fn apply_copies(
 /// no such queue. Each message keeps its index among the ops.
 pub fn select_queues(entry: &[u8], keeps: impl Fn(QueueId) -> bool) -> Option<bytes::Bytes> {
     let mut builder = EntryBuilder::reopen(entry.to_vec()).ok()?;
-    builder.retain_queues(keeps);
+    builder.retain_queues(keeps, true);
     (!builder.slots.is_empty()).then(|| builder.finish(None).to_bytes())
 }

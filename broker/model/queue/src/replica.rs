@@ -13,6 +13,7 @@ pub(crate) mod whole;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use leveret_bytes::ByteReader;
 
 use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
@@ -21,6 +22,7 @@ use crate::entry::{EntryBuf, EntryError, EntryReader, tracking};
 use crate::handover::Notes;
 use crate::state::{self, Keeps, Target, Targets};
 use crate::table::{QueueTable, Tracked};
+use crate::transaction::{HeldSettles, Record, TransactionId, Transactions};
 use crate::{Location, QueueId, QueueState, Run, RunSet, Seq};
 
 /// The result of applying one part of a batch.
@@ -44,6 +46,8 @@ pub enum PartOutcome {
 pub struct Applied {
     /// The queues that the entry has removed after a conditional delete.
     pub conditional_deletes: Vec<QueueId>,
+    /// The holds whose transactions the entry has committed.
+    pub committed_holds: Vec<(QueueId, TransactionId)>,
     /// The batch's parts and their outcomes, in order.
     pub parts: Vec<(Part, PartOutcome)>,
 }
@@ -77,6 +81,7 @@ pub struct Replica {
     sessions: BTreeMap<SessionId, u64>,
     keys: SeenKeys,
     amendments: Amendments,
+    transactions: Transactions,
     /// Runs that begin before this location came from a checkpoint. They are not extended, because
     /// the records in between are unknown.
     floor: Location,
@@ -217,6 +222,19 @@ impl Replica {
         &self.amendments
     }
 
+    /// The group's outbox, and what else it knows of transactions.
+    pub fn transactions(&self) -> &Transactions {
+        &self.transactions
+    }
+
+    /// The settles that the queues hold for transactions.
+    pub(crate) fn holds(&self) -> impl Iterator<Item = (QueueId, TransactionId, &HeldSettles)> {
+        self.queues.iter().flat_map(|(queue, stored)| {
+            let holds = stored.notes.iter().flat_map(|notes| &notes.holds);
+            holds.map(|(id, settles)| (*queue, *id, settles))
+        })
+    }
+
     /// The deduplication keys of all queues.
     pub fn seen_keys(&self) -> &SeenKeys {
         &self.keys
@@ -312,6 +330,7 @@ impl Replica {
                 } => self.apply_part(*session, *number, entry, location, barrier)?,
                 Part::Forget(session) => {
                     self.sessions.remove(session);
+                    self.transactions.forget_failures(*session, u64::MAX);
                     if *session == SessionId::FILLER {
                         self.doubt_notes();
                     }
@@ -354,12 +373,54 @@ impl Replica {
                     }
                     PartOutcome::Applied
                 }
+                Part::Records {
+                    session, records, ..
+                } => {
+                    let outcome = match applied.parts.last() {
+                        Some((_, of_entry)) if *session != SessionId::LEADER => *of_entry,
+                        _ => PartOutcome::Applied,
+                    };
+                    if outcome == PartOutcome::Applied {
+                        self.apply_records(records, &mut applied.committed_holds)?;
+                    }
+                    outcome
+                }
                 // The replica's owner handles this part.
                 Part::Check { .. } => PartOutcome::Applied,
             };
             applied.parts.push((part, outcome));
         }
         Ok(applied)
+    }
+
+    /// Applies the records of transactions, and adds the holds that they commit to `committed`.
+    fn apply_records(
+        &mut self,
+        records: &[u8],
+        committed: &mut Vec<(QueueId, TransactionId)>,
+    ) -> Result<(), EntryError> {
+        let input = &mut ByteReader::new(records);
+        while let Some(record) = Record::decode(input)? {
+            match record {
+                Record::Held { id, queue, settles } => {
+                    committed.extend(settles.is_committed.then_some((queue, id)));
+                    if let Some(stored) = self.queues.get_mut(&queue) {
+                        let notes = stored.notes.get_or_insert_default();
+                        notes.holds.insert(id, settles);
+                    }
+                }
+                Record::Decided { id, queue } => {
+                    let stored = self.queues.get_mut(&queue);
+                    let notes = stored.and_then(|stored| stored.notes.as_mut());
+                    if let Some(settles) = notes.and_then(|notes| notes.holds.get_mut(&id)) {
+                        settles.is_committed = true;
+                        committed.push((queue, id));
+                    }
+                }
+                other => self.transactions.apply(other),
+            }
+        }
+        Ok(())
     }
 
     /// Whether a part's duplicates may be confirmed. See [`SessionId::FILLER`] for the exception.

@@ -89,6 +89,8 @@ pub enum Kind {
     FinalizeDue,
     /// Dead letters or due messages cannot enter their targets.
     DeadLettersStuck,
+    /// A queue has not stored its parts of committed transactions.
+    TransactionsWaiting,
     /// A queue drops messages that it will keep after the finalize.
     QueueWillKeep,
     /// A shovel or an upstream that an earlier release stored does not verify its server.

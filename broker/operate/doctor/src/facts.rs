@@ -70,6 +70,9 @@ pub struct Facts {
     /// The virtual host, component and name of each link that does not verify its server only
     /// because an earlier release stored it.
     pub unverified_links: Vec<(String, String, String)>,
+    /// By queue id: the number of committed transactions whose messages the queue has not stored
+    /// yet, and the seconds for which the oldest has waited.
+    pub waiting_transactions: BTreeMap<u64, (u64, u64)>,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
     pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
     /// By queue id: the messages that a queue drops until the upgrade is finalized.

@@ -35,8 +35,8 @@ impl Harm {
             NodeDown | NodeRefusesClients | AuthBackendFailing | ClientsWaiting
             | ClientsRefused | LimitReached | SlowDisk | ConsumerStuck | QueueStalled
             | QueuePaused | QueueFull | KeyBlocked | RedeliveryLoop | DeadLettersStuck
-            | FederationLinkDown | ShovelDown | ShovelBlocked | CallsUnanswered | CallsFailing
-            | MessagesDiscarded => Harm::SomeClients,
+            | TransactionsWaiting | FederationLinkDown | ShovelDown | ShovelBlocked
+            | CallsUnanswered | CallsFailing | MessagesDiscarded => Harm::SomeClients,
             StaleQueue | UnreadNotifications => Harm::Routine,
             _ => Harm::Risk,
         }

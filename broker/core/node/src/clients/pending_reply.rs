@@ -133,6 +133,10 @@ impl Reply for PendingReply {
             QueueReply::Attached(slot) => Answer::Attached(slot),
             QueueReply::Got(message) => Answer::Got(message),
             QueueReply::Purged(messages) => Answer::Purged(messages),
+            QueueReply::Outcome(outcome) => Answer::Committed(Committed {
+                at: None,
+                failure: outcome.err(),
+            }),
             QueueReply::Ended => Answer::Ended,
         });
     }

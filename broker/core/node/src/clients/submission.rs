@@ -68,6 +68,6 @@ pub enum CommitPoint {
 pub struct Committed {
     /// The location that must be durable before the client is answered.
     pub at: Option<Location>,
-    /// A full queue refused some of the messages. The rest is committed.
-    pub refused: bool,
+    /// The reason why the transaction has not committed.
+    pub failure: Option<leveret_queue::transaction::Failure>,
 }

@@ -81,6 +81,7 @@ pub struct Queues {
     /// A dead letter can be addressed to a consumer of direct replies.
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     dead_letters: DeadLetters,
+    transactions: transaction::Transactions,
     stalls: availability::Stalls,
     unused: Weak<dyn UnusedQueues>,
     read_repair: Weak<dyn ReadRepair>,
@@ -108,6 +109,7 @@ impl Queues {
             history_gates: Default::default(),
             reply_routes: Arc::default(),
             dead_letters: DeadLetters::new(base),
+            transactions: Default::default(),
             stalls: Default::default(),
             unused,
             read_repair,

@@ -111,6 +111,26 @@ pub(crate) fn enqueue_by_group(
     })
 }
 
+/// Like [`enqueue_route`], but one entry gets the message once, for the queues of all groups.
+pub(crate) fn enqueue_together(
+    entry: &mut EntryBuilder,
+    route: &[Arc<QueueInfo>],
+    checks: Option<&DuplicateChecks>,
+    message: &NewMessage<'_>,
+) -> bool {
+    route.chunks(QUEUES_MAX).all(|queues| {
+        let ids = Vec::from_iter(queues.iter().map(|queue| queue.id.0));
+        let journals = queues.iter().map(|queue| Journals::of(queue)).max();
+        add_op(
+            entry,
+            &ids,
+            journals.unwrap_or(Journals::Nothing),
+            checks,
+            message,
+        )
+    })
+}
+
 /// `journals` is the maximum over the queues.
 #[inline]
 fn add_op(

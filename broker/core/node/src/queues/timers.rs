@@ -49,6 +49,7 @@ impl Queues {
         tokio::join!(
             self.watch_timers(),
             self.dead_letters.run(&self),
+            self.forward_transactions(),
             self.deliver_synced_streams()
         );
     }

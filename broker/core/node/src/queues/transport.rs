@@ -269,6 +269,12 @@ impl GroupHost for ClusterTransport {
         }
     }
 
+    fn transactions_changed(&self, group: GroupId) {
+        if let Some(ends) = self.ends() {
+            ends.queues.transactions.forwarder.group_changed(group);
+        }
+    }
+
     fn unused(&self, group: GroupId, queue: QueueId) {
         if let Some(ends) = self.ends() {
             ends.queues.delete_unused_replicated(group, queue);

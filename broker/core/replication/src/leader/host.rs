@@ -31,6 +31,10 @@ pub trait GroupHost: Send + Sync {
     );
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
+    /// Has another task call [`ReplicatedGroup::take_transaction_work`] soon. Called with the
+    /// group's lock held.
+    fn transactions_changed(&self, group: GroupId);
+
     /// Continues the deletion of a queue with the step that [`ReplicatedGroup::prepare_delete`]
     /// returns.
     fn unused(&self, group: GroupId, queue: QueueId);

@@ -37,6 +37,7 @@ mod lookup;
 mod memory;
 pub(crate) mod moves;
 mod node_events;
+mod outbox;
 mod pending_delete;
 mod pool;
 mod publish;
@@ -52,15 +53,18 @@ mod state;
 mod storage;
 mod suspects;
 mod throttle;
+mod transactions;
 mod views;
 mod window;
 
 pub use self::change::PendingChange;
 pub use handover::{DeadLetterPause, Handover};
 pub use lookup::{Lookup, LookupState};
+pub use outbox::{OrphanedHold, PendingItem, TransactionWork};
 pub use pending_delete::DeleteStep;
 pub use repair::Copies;
 pub use rounds::{CONCURRENT_FLOWS, Flow};
+pub use transactions::PAUSE_MS;
 
 use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -9,7 +9,7 @@ use super::refusals::ByBatch;
 use super::state::{Batch, LeaderState};
 use super::{BATCH_BYTES_MAX, LeaderEpoch, ReplicatedGroup};
 use crate::protocol::{
-    BatchContent, FromLeader, RefusedPublishes, SessionId, SettleMode, Settlement,
+    BatchContent, FromLeader, RefusedPublishes, SessionId, SettleMode, Settlement, TransactionStep,
 };
 
 /// The copies of one session's acks that may wait for their batches. Further ones are ignored.
@@ -20,8 +20,9 @@ pub(super) struct Publishes {
     pub(super) session: SessionId,
     number: u64,
     builder: EntryBuilder,
-    /// The settles that apply only if no publish is refused.
+    /// The settles of a transaction.
     conditional: Vec<Settlement>,
+    step: Option<Box<TransactionStep>>,
 }
 
 impl ReplicatedGroup {
@@ -78,7 +79,10 @@ impl ReplicatedGroup {
             // Unknown if the batch predates this replica's checkpoint or snapshot. If any of its
             // queues can refuse publishes, report all of them as refused.
             let is_outcome_unknown = known.is_none();
-            let ops = known.or_else(|| Some(leading.may_refuse(content.publishes()?)));
+            let ops = known.or_else(|| match &content {
+                BatchContent::Publishes(entry) => Some(leading.may_refuse(entry)),
+                _ => None,
+            });
             let refused = match ops.filter(|ops| !ops.is_empty()) {
                 Some(ops) => vec![RefusedPublishes {
                     batch: number,
@@ -96,15 +100,21 @@ impl ReplicatedGroup {
             self.send(leading, session, reply);
             return;
         }
-        let mut builder = match content {
-            BatchContent::Empty => EntryBuilder::with_capacity(0),
+        let mut step = None;
+        let entry = match content {
+            BatchContent::Empty => None,
             BatchContent::Annotations(added) => {
                 let (queue, seq) = (added.queue, added.seq);
                 let (machine, effects) = (&mut leading.machine, &mut leading.effects);
                 machine.annotate(queue, seq, &added.encoded, now_ms, &*self.store, effects);
-                EntryBuilder::with_capacity(0)
+                None
             }
-            BatchContent::Publishes(entry) => match EntryBuilder::reopen_shared(entry) {
+            BatchContent::Publishes(entry) => Some(entry),
+            BatchContent::Step(content) => step.insert(content).entry().cloned(),
+        };
+        let mut builder = match entry {
+            None => EntryBuilder::with_capacity(0),
+            Some(entry) => match EntryBuilder::reopen_shared(entry) {
                 Ok(builder) => builder,
                 Err(error) => {
                     tracing::error!(
@@ -124,7 +134,7 @@ impl ReplicatedGroup {
         }
         let held_until_ms = acks.and_then(|acks| leading.hold_acks(acks, now_ms));
         let mut conditional = Vec::new();
-        if mode == SettleMode::UnlessRefused {
+        if mode == SettleMode::UnlessRefused || step.is_some() {
             conditional = settles;
         } else if copy.is_none() {
             for settle in &settles {
@@ -148,6 +158,7 @@ impl ReplicatedGroup {
             number,
             builder,
             conditional,
+            step,
         };
         if waits {
             leading.unadmitted.push(publishes);
@@ -169,7 +180,8 @@ impl ReplicatedGroup {
             session,
             number,
             mut builder,
-            conditional,
+            mut conditional,
+            step,
         } = publishes;
         debug_assert!(
             !leading.is_frozen,
@@ -184,6 +196,12 @@ impl ReplicatedGroup {
             "group {} admits batch {number} of {session:?} before an earlier one",
             self.id
         );
+        let mut records = Vec::new();
+        if let Some(step) = step {
+            let step = (*step, &std::mem::take(&mut conditional)[..]);
+            records = self.run_step(leading, (session, number), step, &mut builder, now_ms);
+            leading.propose_now();
+        }
         leading
             .throttle
             .published(session.node, &builder, &leading.machine, now_ms);
@@ -206,6 +224,7 @@ impl ReplicatedGroup {
         }
         leading.note_flow(session, &builder);
         leading.batch.admitted(session, number, builder);
+        leading.batch.records(session, number, records);
         if leading.batch.len() >= BATCH_BYTES_MAX && leading.fence.is_none() {
             let action = leading.take_batch(&self.gauge);
             self.actions.lock().push_back(action);

@@ -14,6 +14,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use super::actions::Action;
 use super::pending_delete::PendingDelete;
 use super::state::{LeaderState, forget_before};
+use super::transactions::LeaderTransactions;
 use super::{LeaderEpoch, LeaderInit, REATTACH_TIMEOUT_MS, ReplicatedGroup};
 use crate::digests::{CheckId, ReplicaDigest};
 use crate::protocol::FromLeader;
@@ -107,6 +108,7 @@ impl ReplicatedGroup {
                 self.run_after_commit(leading, session, step, now_ms);
             }
             self.report_committed(leading.epoch, &applied, refused);
+            self.follow_transactions(leading, &state.replica);
             for (part, _) in &applied.parts {
                 if let Part::Leaving { queue, .. } = part {
                     self.request_delete(leading, *queue);
@@ -231,6 +233,12 @@ impl ReplicatedGroup {
             machine.close_permanently(id);
             pending_deletes.insert(id, PendingDelete::inherited());
         }
+        machine.restore_holds(&state.replica, now_ms, &*self.store, &mut effects);
+        let mut transactions = LeaderTransactions::new(&state.replica, now_ms);
+        if transactions.outbox.follow(&state.replica) {
+            leveret_host::reached("a new leader forwards the parts of a transaction");
+            self.host.transactions_changed(self.id);
+        }
         if let Some(previous) = &state.leading {
             state
                 .accounts
@@ -260,6 +268,7 @@ impl ReplicatedGroup {
             until_ms: u64::MAX,
             suspects: Default::default(),
             reads: Default::default(),
+            transactions,
             load_due_ms: u64::MAX,
             boots: lives.iter().map(|l| (l.node, Boot(l.boot))).collect(),
             up_sessions: up.into_iter().collect(),

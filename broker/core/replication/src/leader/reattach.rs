@@ -121,6 +121,7 @@ impl ReplicatedGroup {
             self.handle(leading, replica, session, msg, now_ms);
         }
         leading.find_unused_queues();
+        self.review_holds(leading);
     }
 
     /// Drops the sessions that match a predicate, and returns them.
@@ -143,6 +144,8 @@ impl ReplicatedGroup {
         leading.deferred.retain(|(owner, _)| *owner != session);
         leading.suspects.forget(session);
         leading.reads.forget(session);
+        leading.transactions.forget(session);
+        self.review_holds(leading);
         leading
             .unadmitted
             .retain(|waiting| waiting.session != session);

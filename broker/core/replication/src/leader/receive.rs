@@ -247,6 +247,7 @@ impl ReplicatedGroup {
                 content, settles, ..
             } => {
                 settles.iter().any(|settle| settle.queue > known)
+                    || content.only_queue().is_some_and(|queue| queue > known)
                     || content.publishes().is_some_and(|entry| {
                         EntryReader::new(&EntryBuf::shared(entry.clone()))
                             .is_ok_and(|reader| reader.queues().any(|(id, _)| id > known))
@@ -273,6 +274,7 @@ impl ReplicatedGroup {
             | ToLeader::ShareWindow { .. }
             | ToLeader::Replayed { .. }
             | ToLeader::Deactivated { .. }
+            | ToLeader::Outcome { .. }
             | ToLeader::SettleStream { .. } => false,
         }
     }

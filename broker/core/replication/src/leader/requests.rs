@@ -5,6 +5,7 @@ use leveret_queue::{DeadReason, QueueId, Replica, Seq, StreamQuery};
 use super::ReplicatedGroup;
 use super::actions::Action;
 use super::state::{AfterCommit, Batch, LeaderState, PeerSession};
+use super::transactions::Inquiry;
 use crate::protocol::{ConsumerKey, FromLeader, Item, SessionId, ToLeader};
 
 impl ReplicatedGroup {
@@ -53,7 +54,8 @@ impl ReplicatedGroup {
                     leading.propose_now();
                 }
                 let peer = PeerSession {
-                    received: next.saturating_sub(1),
+                    received: before,
+                    lost_up_to: if before > known { before } else { 0 },
                     last,
                     claims: Some(claims),
                     asked,
@@ -76,6 +78,15 @@ impl ReplicatedGroup {
                     content,
                 };
                 self.admit_batch(leading, session, batch, now_ms);
+            }
+            ToLeader::Outcome { request, batch, id } => {
+                let inquiry = Inquiry {
+                    session,
+                    request,
+                    batch,
+                    id,
+                };
+                self.inquire(leading, replica, inquiry);
             }
             ToLeader::EarlyAcks { acks } => self.apply_early_acks(leading, session, &acks, now_ms),
             ToLeader::Report { key, event, .. } => {
@@ -122,6 +133,7 @@ impl ReplicatedGroup {
             ToLeader::Reattach { .. }
             | ToLeader::Batch { .. }
             | ToLeader::EarlyAcks { .. }
+            | ToLeader::Outcome { .. }
             | ToLeader::Report { .. } => {}
             // Commit the first use before attaching, so that an auto-delete queue is deleted even
             // if the consumer's node and this one fail together.

@@ -30,6 +30,8 @@ use crate::session::CONSUMER_CREDIT_BYTES;
 pub(super) struct PeerSession {
     /// Number of the last batch accepted.
     pub(super) received: u64,
+    /// The group has lost the session's committed batches up to this number, with their outcomes.
+    pub(super) lost_up_to: u64,
     /// Number of the last batch that the session resends as part of its reattach.
     pub(super) last: u64,
     /// The consumers to reattach once batch `last` has arrived. Attached earlier, they could
@@ -128,6 +130,7 @@ pub(super) struct LeaderState {
     pub(super) until_ms: u64,
     pub(super) suspects: super::suspects::Suspects,
     pub(super) reads: super::reads::Reads,
+    pub(super) transactions: super::transactions::LeaderTransactions,
     /// When the sessions' `loading` continues, or `u64::MAX` if none has any.
     pub(super) load_due_ms: u64,
     /// The latest known boot number of each node.

@@ -256,6 +256,12 @@ impl<'a> Reader<'a> {
         Ok(self.bytes.slice_ref(self.input.bytes(length)?))
     }
 
+    /// Reads all remaining bytes.
+    pub(super) fn tail(&mut self) -> Result<Bytes, Malformed> {
+        let length = self.rest().len();
+        Ok(self.bytes.slice_ref(self.input.bytes(length)?))
+    }
+
     pub(super) fn item_head(&mut self) -> Result<ItemHead, Malformed> {
         let (number, seq, flags, count) = (self.u64()?, self.u64()?, self.u8()?, self.u32()?);
         if flags > 3 {

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 
+use leveret_queue::transaction::Failure;
 use leveret_queue::{Membership, Message, Seq, Standing, StreamAnswer};
 
 use super::ConsumerKey;
@@ -152,6 +153,14 @@ pub enum FromLeader {
         request: u64,
         /// The answer.
         answer: StreamAnswer,
+    },
+    /// Reply to [`ToLeader::Outcome`]. A step that has succeeded gets it once the group's outbox
+    /// has no item of its transaction.
+    Outcome {
+        /// The request id.
+        request: u64,
+        /// The step's outcome.
+        outcome: Result<(), Failure>,
     },
     /// Changes a consumer's place in its consumer group.
     Membership {

@@ -21,6 +21,7 @@ mod streams;
 #[cfg(test)]
 pub(crate) mod tests;
 mod to_leader;
+mod transactions;
 mod wire;
 
 pub use leveret_queue::SessionId;
@@ -32,6 +33,7 @@ pub use self::to_leader::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, InitialCredit, SettleMode, Settlement,
     ToLeader,
 };
+pub use self::transactions::{StepAction, TransactionStep};
 
 /// Identifies a consumer within its session.
 pub type ConsumerKey = u64;

@@ -96,20 +96,22 @@ impl SettleMode {
 }
 
 impl BatchContent {
-    /// The size of the output of [`BatchContent::encode`].
+    /// The size of the publishes or annotations.
     pub(crate) fn encoded_len(&self) -> usize {
         match self {
             BatchContent::Empty => 0,
             BatchContent::Publishes(entry) => entry.len(),
+            BatchContent::Step(step) => step.bytes(),
             BatchContent::Annotations(added) => ANNOTATIONS_HEAD_BYTES + added.encoded.len(),
         }
     }
 
-    /// The bytes that follow a batch's settles. Publishes are not copied.
+    /// The bytes that end a batch. Publishes are not copied.
     pub(crate) fn encode(&self) -> Bytes {
         match self {
             BatchContent::Empty => Bytes::new(),
             BatchContent::Publishes(entry) => entry.clone(),
+            BatchContent::Step(step) => step.entry().cloned().unwrap_or_default(),
             BatchContent::Annotations(added) => {
                 let (queue, seq) = (added.queue.to_le_bytes(), added.seq.to_le_bytes());
                 [&[ANNOTATIONS][..], &queue, &seq, &added.encoded]

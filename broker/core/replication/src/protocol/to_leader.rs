@@ -1,13 +1,14 @@
 //! The messages that a session sends to its leader.
 
 use bytes::Bytes;
+use leveret_queue::transaction::TransactionId;
 use leveret_queue::{
     DeadReason, Membership, QueueId, Seq, Settle, SettledRange, Standing, Start, StreamQuery,
 };
 
-use super::ConsumerKey;
 #[cfg(doc)]
 use super::FromLeader;
+use super::{ConsumerKey, StepAction, TransactionStep};
 
 /// Acks, rejects or requeues messages of one queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,8 +30,8 @@ pub enum SettleMode {
     Prompt,
     /// The settles are acks whose commit nobody waits for, so the leader may postpone it.
     Unawaited,
-    /// The settles belong to a transaction. They apply only if no queue refuses a publish of the
-    /// batch.
+    /// The settles belong to a transaction at cluster version 9. They apply only if no queue
+    /// refuses a publish of the batch.
     UnlessRefused,
 }
 
@@ -43,14 +44,29 @@ pub enum BatchContent {
     Publishes(Bytes),
     /// A consumer's annotations.
     Annotations(Box<Annotations>),
+    /// A step of a transaction. The batch's settles belong to it.
+    Step(Box<TransactionStep>),
 }
 
 impl BatchContent {
+    /// The queue of a content that concerns one queue, and follows it to another group.
+    pub(crate) fn only_queue(&self) -> Option<QueueId> {
+        match self {
+            BatchContent::Annotations(added) => Some(added.queue),
+            BatchContent::Step(step) => match step.action {
+                StepAction::Decide { queue, .. } => Some(queue),
+                _ => None,
+            },
+            BatchContent::Empty | BatchContent::Publishes(_) => None,
+        }
+    }
+
     /// The entry of the published messages, if there are any.
     #[inline]
     pub(crate) fn publishes(&self) -> Option<&Bytes> {
         match self {
             BatchContent::Publishes(entry) => Some(entry),
+            BatchContent::Step(step) => step.entry(),
             BatchContent::Empty | BatchContent::Annotations(_) => None,
         }
     }
@@ -342,6 +358,15 @@ pub enum ToLeader {
         /// The numbers of the messages.
         seqs: std::ops::Range<leveret_queue::Seq>,
     },
+    /// Asks for the outcome of a transaction's step. The reply is [`FromLeader::Outcome`].
+    Outcome {
+        /// The request id.
+        request: u64,
+        /// The number of the step's batch.
+        batch: u64,
+        /// The transaction.
+        id: TransactionId,
+    },
     /// A deactivating member of a consumer group has stopped reading.
     Deactivated {
         /// The member.
@@ -362,6 +387,7 @@ impl ToLeader {
             | ToLeader::Purge { request, .. }
             | ToLeader::Counts { request, .. }
             | ToLeader::StreamQuery { request, .. }
+            | ToLeader::Outcome { request, .. }
             | ToLeader::Delete { request, .. } => *request = number,
             ToLeader::Reattach { .. }
             | ToLeader::Batch { .. }

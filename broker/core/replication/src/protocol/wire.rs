@@ -3,10 +3,11 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use leveret_queue::transaction::{Failure, TransactionId};
 
 use super::codec::{ATTACH_BYTES, ITEM_BYTES, Reader, Writer, decode_reason};
 use super::overloads::{EARLY_ACKS, NO_QUEUE, NO_REQUEST, decode_batch, decode_stream_settle};
-use super::{Claim, FromLeader, Malformed, RefusedPublishes, SettleMode, ToLeader};
+use super::{BatchContent, Claim, FromLeader, Malformed, RefusedPublishes, SettleMode, ToLeader};
 
 impl ToLeader {
     /// Appends the encoded message to `out`. A batch's content is returned instead of copied, and
@@ -37,7 +38,12 @@ impl ToLeader {
                 mode,
                 content,
             } => {
-                writer.u8(2).batch(*number, settles, *mode);
+                if let BatchContent::Step(step) = content {
+                    writer.u8(18).batch(*number, settles, *mode);
+                    writer.step(step);
+                } else {
+                    writer.u8(2).batch(*number, settles, *mode);
+                }
                 return Some(content.encode());
             }
             ToLeader::EarlyAcks { acks } => {
@@ -115,6 +121,10 @@ impl ToLeader {
             } => writer.u8(15).u64(*request).u64(*queue).stream_query(query),
             ToLeader::Replayed { key, seqs } => {
                 writer.u8(17).u64(*key).u64(seqs.start).u64(seqs.end);
+            }
+            ToLeader::Outcome { request, batch, id } => {
+                writer.u8(19).u64(*request).u64(*batch);
+                id.encode(writer.0);
             }
             ToLeader::Deactivated { key } => {
                 writer.u8(16).u64(*key);
@@ -211,6 +221,17 @@ impl ToLeader {
             17 => ToLeader::Replayed {
                 key: reader.u64()?,
                 seqs: reader.u64()?..reader.u64()?,
+            },
+            18 => ToLeader::Batch {
+                number: reader.u64()?,
+                settles: reader.many(22, Reader::settle)?,
+                mode: SettleMode::Prompt,
+                content: BatchContent::Step(Box::new(reader.step()?)),
+            },
+            19 => ToLeader::Outcome {
+                request: reader.u64()?,
+                batch: reader.u64()?,
+                id: TransactionId::decode(&mut reader)?,
             },
             _ => return Err(Malformed(0)),
         };
@@ -310,6 +331,10 @@ impl FromLeader {
             FromLeader::Membership { key, membership } => {
                 writer.u8(15).u64(*key).membership(membership)
             }
+            FromLeader::Outcome { request, outcome } => {
+                let code = outcome.map_or_else(|failure| failure as u8, |()| 0);
+                writer.u8(16).u64(*request).u8(code);
+            }
         }
     }
 
@@ -380,6 +405,13 @@ impl FromLeader {
             15 => FromLeader::Membership {
                 key: reader.u64()?,
                 membership: reader.membership()?,
+            },
+            16 => FromLeader::Outcome {
+                request: reader.u64()?,
+                outcome: match reader.u8()? {
+                    0 => Ok(()),
+                    code => Err(Failure::from_code(code).ok_or(Malformed(reader.offset() - 1))?),
+                },
             },
             _ => return Err(Malformed(0)),
         };

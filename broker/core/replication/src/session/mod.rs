@@ -31,6 +31,7 @@ mod state;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod transactions;
 pub(crate) mod transport;
 
 use std::sync::Arc;
@@ -202,8 +203,8 @@ impl Session {
         self.submit_batch(encode(entry), settles, notify, refused, Origin::Node, None)
     }
 
-    /// Like [`Session::submit`], but the settles apply only if no queue refuses a publish. After a
-    /// refusal the caller must release the consumers that they name, which requeues the messages.
+    /// Submits a transaction's part at cluster version 9. The settles apply only if no queue refuses
+    /// a publish. After a refusal the caller must release the consumers that they name.
     pub fn submit_transaction(
         &self,
         entry: Option<EntryBuilder>,

@@ -99,6 +99,11 @@ impl Session {
                     pending.reply.complete_query(answer);
                 }
             }
+            FromLeader::Outcome { request, outcome } => {
+                if let Some(pending) = inner.requests.remove(&request) {
+                    pending.reply.complete(QueueReply::Outcome(outcome));
+                }
+            }
             FromLeader::SlotsWanted { key } => {
                 if let Some(consumer) = inner.consumer(key) {
                     (consumer.wanted, consumer.is_declined) = (true, false);

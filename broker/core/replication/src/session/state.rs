@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::reply::Reply;
+use bytes::Bytes;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{
@@ -19,7 +20,9 @@ use super::flow::{BULK_BATCHES, BULK_BYTES, CommitTimer};
 use super::forwarding::{Split, Watermark};
 use super::{Leader, Refused};
 use crate::leader::moves::switches_of;
-use crate::protocol::{BatchContent, ConsumerKey, Item, SettleMode, Settlement, ToLeader};
+use crate::protocol::{
+    BatchContent, ConsumerKey, Item, SettleMode, Settlement, StepAction, ToLeader,
+};
 
 /// A batch that is not known to be committed.
 pub(super) struct Batch {
@@ -81,20 +84,39 @@ impl Batch {
     /// them on another node.
     pub(super) fn mark_possible_duplicates(&mut self) {
         leveret_host::reached("unwritten deliveries are marked as redelivered");
-        if !std::mem::replace(&mut self.is_marked, true)
-            && let BatchContent::Publishes(entry) = &mut self.content
-            && let Ok(mut builder) = EntryBuilder::reopen(entry.to_vec())
-        {
-            builder.may_be_again();
-            // They would replace the offsets that the clients store on other nodes meanwhile.
-            builder.drop_stored_offsets();
-            *entry = builder.finish(None).to_bytes();
+        if std::mem::replace(&mut self.is_marked, true) {
+            return;
+        }
+        let mark = |entry: &mut Bytes| {
+            if let Ok(mut builder) = EntryBuilder::reopen(entry.to_vec()) {
+                builder.may_be_again();
+                // They would replace the offsets that the clients store on other nodes meanwhile.
+                builder.drop_stored_offsets();
+                *entry = builder.finish(None).to_bytes();
+            }
+        };
+        match &mut self.content {
+            BatchContent::Publishes(entry) => mark(entry),
+            BatchContent::Step(step) => {
+                if let StepAction::Commit {
+                    entry, outgoing, ..
+                } = &mut step.action
+                {
+                    mark(entry);
+                    outgoing.iter_mut().for_each(|item| mark(&mut item.entry));
+                }
+            }
+            BatchContent::Empty | BatchContent::Annotations(_) => {}
         }
     }
 
     /// Removes from the batch's requeues the messages that the same consumer has since received
     /// again. The next leader would otherwise take them from the consumer.
     pub(super) fn drop_requeues_of_held(&mut self, held: &FxHashSet<(ConsumerKey, Seq)>) {
+        // The consumer of a transaction keeps its deliveries until the commit.
+        if matches!(self.content, BatchContent::Step(_)) {
+            return;
+        }
         for settle in &mut self.settles {
             let Some(key) = settle.consumer.filter(|_| settle.how == Settle::Requeue) else {
                 continue;
@@ -190,7 +212,7 @@ const REQUESTS_SWEEP_MIN: usize = 1024;
 const CELLS_KEPT: usize = 32;
 
 /// The range of one message.
-fn single(number: u64, first: Seq, cause: SettleCause) -> SettledRange {
+pub(super) fn single(number: u64, first: Seq, cause: SettleCause) -> SettledRange {
     SettledRange {
         number,
         first,
@@ -200,7 +222,7 @@ fn single(number: u64, first: Seq, cause: SettleCause) -> SettledRange {
 }
 
 /// Appends a range to others with the same cause, and merges it with an adjacent last one.
-fn add(ranges: &mut Vec<SettledRange>, next: SettledRange) {
+pub(super) fn add(ranges: &mut Vec<SettledRange>, next: SettledRange) {
     match ranges.last_mut() {
         Some(last)
             if last.number + u64::from(last.count) == next.number

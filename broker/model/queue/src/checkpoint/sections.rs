@@ -5,6 +5,7 @@
 //! tag 1: deduplication keys
 //! tag 2: amendments, from data version 7
 //! tag 3: { queue id u64, records }*, the notes of a standalone node, from data version 8
+//! tag 4: the records of a replica's transactions, from cluster version 10
 //! ```
 
 use leveret_bytes::ByteReader;
@@ -13,10 +14,12 @@ use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryError;
 use crate::handover::GroupNotes;
+use crate::transaction::Transactions;
 
 const KEYS: u32 = 1;
 const AMENDMENTS: u32 = 2;
 const NOTES: u32 = 3;
+const TRANSACTIONS: u32 = 4;
 /// The size of a tag and a length.
 const HEADER_BYTES: usize = 12;
 
@@ -26,6 +29,7 @@ pub struct Sections {
     /// The deduplication keys.
     pub keys: SeenKeys,
     pub(crate) notes: GroupNotes,
+    pub(crate) transactions: Transactions,
     /// What consumers have added to messages.
     pub amendments: Amendments,
 }
@@ -46,6 +50,9 @@ impl Sections {
                 NOTES => sections.notes = GroupNotes::decode(&mut ByteReader::new(bytes))?,
                 AMENDMENTS => {
                     sections.amendments = Amendments::decode(&mut ByteReader::new(bytes))?
+                }
+                TRANSACTIONS => {
+                    sections.transactions = Transactions::decode(&mut ByteReader::new(bytes))?
                 }
                 _ => return c.malformed(),
             }
@@ -75,6 +82,13 @@ impl GroupNotes {
     /// Appends notes to the output of [`append_amendments`].
     pub fn append_section(&self, out: &mut Vec<u8>) {
         append(NOTES, out, |out| self.encode(out));
+    }
+}
+
+impl Transactions {
+    /// Appends the state to the output of [`append_amendments`].
+    pub(crate) fn append_section(&self, out: &mut Vec<u8>) {
+        append(TRANSACTIONS, out, |out| self.encode(out));
     }
 }
 

@@ -64,19 +64,20 @@ impl KeySet {
         self.charge.set(self.table.memory_bytes());
     }
 
-    fn find_original(
-        &mut self,
-        key: Key,
-        is_journaled: bool,
+    /// A transient message is no original of one whose confirm promises that it is on disk.
+    fn original(
+        &self,
+        check: &KeyRecord,
+        is_queue_durable: bool,
         clock: &crate::QueueClock,
         now_ms: u64,
     ) -> Option<Seq> {
-        let seen = self.log.get(self.table.get(key)?)?;
+        // A duplicate of a queued message is refused, and so gets no confirm.
+        let is_journaled = is_queue_durable && !check.is_transient && check.scope != Scope::QUEUED;
+        let seen = self.log.get(self.table.get(check.key)?)?;
         if clock.to_steady(seen.expires_ms()) <= now_ms || is_journaled && seen.is_transient() {
             return None;
         }
-        self.duplicates += 1;
-        DUPLICATES.fetch_add(1, Ordering::Relaxed);
         Some(seen.seq)
     }
 
@@ -166,8 +167,6 @@ impl QueueKeys {
 
     /// Returns the message of which the checked one is a duplicate, and counts the duplicate. Unless
     /// every key is indexed, the checked key must have been passed to [`QueueKeys::index`].
-    ///
-    /// A transient message is no original of one whose confirm promises that it is on disk.
     pub fn find_original(
         &mut self,
         check: &KeyRecord,
@@ -182,9 +181,22 @@ impl QueueKeys {
                 .find(|seen| check.key.is_below(seen.key))
                 .map(|seen| seen.seq);
         }
-        // A duplicate of a queued message is refused, and so gets no confirm.
-        let is_journaled = is_queue_durable && !check.is_transient && check.scope != Scope::QUEUED;
-        set.find_original(check.key, is_journaled, clock, now_ms)
+        let original = set.original(check, is_queue_durable, clock, now_ms)?;
+        set.duplicates += 1;
+        DUPLICATES.fetch_add(1, Ordering::Relaxed);
+        Some(original)
+    }
+
+    /// Whether [`QueueKeys::find_original`] would find a key that is no receipt.
+    pub fn has(
+        &self,
+        check: &KeyRecord,
+        is_queue_durable: bool,
+        clock: &crate::QueueClock,
+        now_ms: u64,
+    ) -> bool {
+        let set = self.sets.get(&check.scope);
+        set.is_some_and(|set| (set.original(check, is_queue_durable, clock, now_ms)).is_some())
     }
 
     /// Adds the key of an Insert record. If `is_full`, the set does not grow: this lowers the

@@ -5,6 +5,7 @@
 //! only the latest floor, and drops every number below it. Needs cluster version 8.
 
 use super::{Key, KeyCheck, Scope};
+use crate::transaction::OutboxPosition;
 use crate::{EntryBuilder, QueueId};
 
 /// The bits of a scope below its kind. They hold the id of the task.
@@ -12,6 +13,8 @@ const TASK_BITS: u32 = 61;
 const KIND_JOB: u64 = 2;
 const KIND_APPEND_FLOOR: u64 = 3;
 const KIND_JOB_FLOOR: u64 = 4;
+// The commands of streams have kind 5.
+const KIND_OUTBOX_FLOOR: u64 = 6;
 /// The receipts that a queue keeps of one job: several of its largest batches.
 const JOB_RECEIPTS: u32 = 4000;
 
@@ -85,6 +88,23 @@ impl Receipt {
     }
 }
 
+impl OutboxPosition {
+    /// Adds one receipt for each queue of `entry`. A queue drops the entry's messages if it has had
+    /// this position or a later one, and never refuses them. It keeps the latest receipt of each
+    /// outbox for good. Needs cluster version 10.
+    pub fn add_receipts(self, entry: &mut EntryBuilder) {
+        let check = KeyCheck {
+            scope: Scope(KIND_OUTBOX_FLOOR << TASK_BITS | self.outbox & ((1 << TASK_BITS) - 1)),
+            key: Key([self.number, self.number.saturating_add(1)]),
+            capacity: 1,
+            ttl_ms: None,
+        };
+        for queue in Vec::from_iter(entry.queues()) {
+            entry.check_key(queue, &check, true);
+        }
+    }
+}
+
 impl Key {
     /// Whether this receipt's number is below the floor of `latest`.
     pub(super) fn is_below(self, latest: Key) -> bool {
@@ -98,7 +118,12 @@ impl Scope {
     }
 
     pub(super) fn has_floor(self) -> bool {
-        matches!(self.0 >> TASK_BITS, KIND_APPEND_FLOOR | KIND_JOB_FLOOR)
+        matches!(self.0 >> TASK_BITS, KIND_APPEND_FLOOR | KIND_JOB_FLOOR) || self.is_of_outbox()
+    }
+
+    /// Whether the set holds the latest position of an outbox.
+    pub(crate) fn is_of_outbox(self) -> bool {
+        self.0 >> TASK_BITS == KIND_OUTBOX_FLOOR
     }
 
     /// Whether the set holds the latest [`Receipt::Append`] of a task.
@@ -110,7 +135,7 @@ impl Scope {
     pub(super) fn owner(self) -> Option<u64> {
         match self.0 >> TASK_BITS {
             KIND_JOB | KIND_JOB_FLOOR => Some(self.0 & ((1 << TASK_BITS) - 1)),
-            KIND_APPEND_FLOOR => None,
+            KIND_APPEND_FLOOR | KIND_OUTBOX_FLOOR => None,
             _ => self.exchange(),
         }
     }

@@ -29,6 +29,9 @@
 //!         6  Check                    each replica records its digest; the session and `number`
 //!                                     identify the request; length 0
 //!         7  Leaving                  marks the queue for deletion; argument 1: conditional; length 0
+//!         8  Records                  from version 10 on: the records of `transaction/record.rs`, padded with
+//!                                     zeros. A session's records apply only with its entry of the same
+//!                                     number, which is the part before them
 //! ```
 
 use std::ops::Range;
@@ -57,6 +60,7 @@ const WHAT_USED: u8 = 4;
 const WHAT_BEGIN: u8 = 5;
 const WHAT_CHECK: u8 = 6;
 const WHAT_LEAVING: u8 = 7;
+const WHAT_RECORDS: u8 = 8;
 
 /// Identifies the process that sent a part. A part resent within a session is applied once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -129,6 +133,15 @@ pub enum Part {
         /// The request number in that session, from 1.
         number: u64,
     },
+    /// Changes the group's state for transactions.
+    Records {
+        /// The session of the entry that the records belong to.
+        session: SessionId,
+        /// That entry's number; 0 for the leader's own records.
+        number: u64,
+        /// The encoded [records](crate::transaction::Record).
+        records: Bytes,
+    },
 }
 
 /// A batch being filled.
@@ -199,6 +212,15 @@ impl BatchBuilder {
         if !journal.is_empty() {
             let entry = journal.finish(None);
             self.add(SessionId::LEADER, 0, WHAT_ENTRY, 0, &entry);
+        }
+    }
+
+    /// Adds encoded [records](crate::transaction::Record), if there are any. Those of a session
+    /// must directly follow its entry.
+    pub fn records(&mut self, session: SessionId, number: u64, mut records: Vec<u8>) {
+        if !records.is_empty() {
+            records.resize(super::pad8(records.len()), 0);
+            self.add(session, number, WHAT_RECORDS, 0, &records);
         }
     }
 
@@ -277,6 +299,10 @@ pub(super) struct PartHeader {
 }
 
 impl PartHeader {
+    pub(super) fn is_entry(&self) -> bool {
+        self.what == WHAT_ENTRY
+    }
+
     /// Decodes the part whose entry starts at offset `at`.
     fn part(&self, batch: &Bytes, at: usize) -> Part {
         match self.what {
@@ -298,6 +324,11 @@ impl PartHeader {
             WHAT_CHECK => Part::Check {
                 session: self.session,
                 number: self.number,
+            },
+            WHAT_RECORDS => Part::Records {
+                session: self.session,
+                number: self.number,
+                records: batch.slice(at..at + self.length),
             },
             _ => Part::Entry {
                 session: self.session,
@@ -347,7 +378,7 @@ impl<'a> Headers<'a> {
         let leader = header.session == SessionId::LEADER;
         let known = match header.what {
             // The leader's own parts are not numbered, all others are.
-            WHAT_ENTRY => leader == (header.number == 0) && header.argument == 0,
+            WHAT_ENTRY | WHAT_RECORDS => leader == (header.number == 0) && header.argument == 0,
             WHAT_FORGET => !leader && header.number == 0 && header.argument == 0,
             WHAT_BEGIN | WHAT_CHECK => !leader && header.number > 0 && header.argument == 0,
             WHAT_CREATE => leader,
@@ -355,7 +386,7 @@ impl<'a> Headers<'a> {
             WHAT_LEAVING => leader && header.argument <= 1,
             _ => false,
         };
-        let empty = header.what != WHAT_ENTRY;
+        let empty = !matches!(header.what, WHAT_ENTRY | WHAT_RECORDS);
         let fits = self.bytes.len() - self.at - PART_HEADER >= header.length;
         (known
             && fits
@@ -406,7 +437,7 @@ pub fn entries(payload: &Bytes) -> Result<Vec<Arc<EntryBuf>>, EntryError> {
     let mut entries = Vec::new();
     for part in Headers::new(payload)? {
         let (at, header) = part?;
-        if header.what == WHAT_ENTRY {
+        if header.is_entry() {
             entries.push(EntryBuf::shared(payload.slice(at..at + header.length)));
         }
     }

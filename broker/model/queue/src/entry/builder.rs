@@ -70,6 +70,9 @@ pub struct EntryBuilder {
     pub(super) buf: Vec<u8>,
     pub(crate) slots: Vec<Slot>,
     pub(crate) keys: Vec<KeyRecord>,
+    /// The messages belong to a transaction that has passed its commit point. A queue therefore
+    /// takes them beyond its length limit, and drops a duplicate instead of refusing it.
+    pub is_committed: bool,
     index: FxHashMap<QueueId, u16>,
     ops: u32,
     durable: bool,
@@ -120,6 +123,7 @@ impl EntryBuilder {
             buf,
             slots: Vec::new(),
             keys: Vec::new(),
+            is_committed: false,
             index: FxHashMap::default(),
             ops: 0,
             durable: false,

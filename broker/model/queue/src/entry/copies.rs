@@ -38,7 +38,9 @@ pub fn find_copies(bytes: &[u8], found: &mut dyn FnMut(Range<usize>)) {
         find_in_ops(bytes, 0, found);
     } else if is_batch(bytes) {
         for (at, header) in Headers::new(bytes).into_iter().flatten().flatten() {
-            find_in_entry(&bytes[..at + header.length], at, found);
+            if header.is_entry() {
+                find_in_entry(&bytes[..at + header.length], at, found);
+            }
         }
     } else {
         find_in_entry(bytes, 0, found);

@@ -19,6 +19,7 @@ pub(crate) use self::tokens::{KeyBuckets, Tokens};
 use crate::activity::WaitTimes;
 use crate::overhead::OverheadCount;
 use crate::streams::tracking::SharedTracking;
+use crate::transaction::{HeldSettles, TransactionId};
 use crate::{Counters, EntryError, QueueId, Seq};
 
 /// The most requeued messages, keys or consumers whose order a handover keeps.
@@ -42,6 +43,8 @@ pub(crate) struct Notes {
     pub bounds: Option<Box<StoredBounds>>,
     /// Set once the queue counts the overhead of its messages.
     pub overhead: Option<OverheadCount>,
+    /// The settles that a replicated queue holds for transactions.
+    pub holds: BTreeMap<TransactionId, HeldSettles>,
 }
 
 /// The state that only a planned handover keeps.
@@ -129,6 +132,8 @@ impl Notes {
             planned: _,
             // A backup has the count's start in its queue record, and the restore counts again.
             overhead: _,
+            // A backup pauses the commits, so a held message is still in its queue.
+            holds: _,
         } = self;
         let tokens = tokens.as_deref().map(records::token_pieces);
         let tracking = (tracking.as_deref()).map(|all| records::tracking_pieces(all, floor));

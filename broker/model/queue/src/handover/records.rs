@@ -22,8 +22,10 @@
 //!    16  Bounds      delivered_below, count, count × the bound of a priority level
 //!                    optionally a gap: its start, its end, and its expected messages as in Marks
 //!    17  Overhead    the first sequence number that counts, the overhead of the live messages
+//!    18  Hold        the id and the held settles of `transaction/record.rs`, with its fixed widths
+//!    19  HoldEnded   that id
 //! ```
-//! All numbers after a tag are varints. Further state takes a new tag, behind a new version: an
+//! All other numbers after a tag are varints. Further state takes a new tag, behind a new version: an
 //! unknown tag is an error, because a replica that skipped it would differ from its peers.
 
 use std::sync::Arc;
@@ -36,6 +38,7 @@ use crate::activity::WaitTimes;
 use crate::dispatch::Bucket;
 use crate::overhead::OverheadCount;
 use crate::streams::tracking::{Change, REFERENCE_BYTES_MAX, Tracking};
+use crate::transaction::{HeldSettles, TransactionId};
 use crate::{Counters, EntryError, Seq, varint};
 
 const END: u8 = 0;
@@ -55,6 +58,8 @@ const SKIPPED: u8 = 13;
 const UNSKIPPED: u8 = 14;
 const BOUNDS: u8 = 16;
 const OVERHEAD: u8 = 17;
+const HOLD: u8 = 18;
+const HOLD_ENDED: u8 = 19;
 
 pub(crate) const TAKEN_RECORD: &[u8] = &[TAKEN, 0];
 pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
@@ -96,6 +101,19 @@ fn read_set(body: &mut ByteReader<'_>, set: &mut SeqSet) -> Result<(), EntryErro
 
 pub(crate) fn marks(marks: &SeqSet) -> Vec<u8> {
     record(MARKS, set_numbers(marks))
+}
+
+fn hold((id, settles): (&TransactionId, &HeldSettles)) -> Vec<u8> {
+    let mut body = Vec::new();
+    id.encode(&mut body);
+    settles.encode(&mut body);
+    named_record(HOLD, [], &body)
+}
+
+pub(crate) fn hold_ended(id: TransactionId) -> Vec<u8> {
+    let mut body = Vec::with_capacity(24);
+    id.encode(&mut body);
+    named_record(HOLD_ENDED, [], &body)
 }
 
 pub(crate) fn horizon(queue_ms: u64) -> Vec<u8> {
@@ -281,12 +299,14 @@ impl Notes {
             tracking,
             bounds,
             overhead,
+            holds,
         } = self;
         let mut records = Vec::from_iter(planned.as_deref().map(self::planned));
         records.extend((!marks.is_empty()).then(|| self::marks(marks)));
         records.extend(horizon_ms.map(horizon));
         records.extend(bounds.as_deref().map(self::bounds));
         records.extend(overhead.map(|count| record(OVERHEAD, [count.from, count.bytes])));
+        records.extend(holds.iter().map(hold));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
         if tracking.as_deref().is_some_and(Tracking::is_bound_by_bytes) {
@@ -352,6 +372,11 @@ impl Notes {
                         bytes: body.varint::<u64>()?.min(COUNT_MAX),
                     });
                 }
+                HOLD => {
+                    let id = TransactionId::decode(body)?;
+                    self.holds.insert(id, HeldSettles::decode(body)?);
+                }
+                HOLD_ENDED => _ = self.holds.remove(&TransactionId::decode(body)?),
                 NO_TOKENS => self.tokens = None,
                 BYTE_BOUND => Change::BoundByBytes.apply(&mut self.tracking),
                 SEQUENCE..=FLOOR | SKIPPED | UNSKIPPED => {
@@ -370,8 +395,13 @@ impl Notes {
     pub fn digest_words(&self, put: &mut impl FnMut(u64)) {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
-        for word in bytes.chunks(size_of::<u64>()) {
-            put(word.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)));
-        }
+        put_words(&bytes, put);
+    }
+}
+
+/// Passes bytes to a replica's digest.
+pub(crate) fn put_words(bytes: &[u8], put: &mut impl FnMut(u64)) {
+    for word in bytes.chunks(size_of::<u64>()) {
+        put(word.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)));
     }
 }

@@ -111,6 +111,7 @@ impl Machine {
         let mut checks = std::mem::take(&mut entry.keys);
         checks.sort_unstable_by_key(|check| (check.number, check.slot, check.scope));
         checks.dedup_by_key(|check| (check.number, check.slot, check.scope));
+        let receipts = Vec::from_iter(checks.extract_if(.., |check| check.scope.is_of_outbox()));
         self.index_keys(entry, &checks);
         let mut admission = Admission {
             store,
@@ -132,8 +133,19 @@ impl Machine {
                 admission.insert_without_message(queue, check);
             }
         }
+        // The receipt of an outbox stands for all of the entry's messages in its queue.
+        let mut repeated = FxHashSet::default();
+        for receipt in &receipts {
+            let slot = usize::from(receipt.slot);
+            if let Some(queue) = slots.get(slot).and_then(|(id, _)| self.queues.get_mut(id))
+                && admission.find_duplicate(queue, &[*receipt]).is_some()
+            {
+                repeated.insert(slot);
+            }
+        }
         let mut refused = Vec::new();
         let is_due = entry.hand_on() == Some(HandOn::WhenRoom);
+        let is_committed = entry.is_committed;
         entry.judge(|op, at, slot, offer| {
             let Some((id, taken)) = slots.get_mut(slot) else {
                 return Verdict::Take;
@@ -145,9 +157,10 @@ impl Machine {
             let first = checks.partition_point(|check| place(check) < (op.into(), slot));
             let end = checks.partition_point(|check| place(check) <= (op.into(), slot));
             let own = &checks[first..end];
-            if let Some(mut verdict) = admission.find_duplicate(queue, own) {
-                if is_due && !queue.refuses_at_limit() {
-                    // The delay queue would retry after a refusal.
+            let repeat = repeated.contains(&slot).then_some(Verdict::Duplicate);
+            if let Some(mut verdict) = repeat.or_else(|| admission.find_duplicate(queue, own)) {
+                // A delay queue would retry after a refusal.
+                if is_committed || is_due && !queue.refuses_at_limit() {
                     verdict = Verdict::Duplicate;
                 }
                 refused.extend((verdict == Verdict::Refuse).then_some(op));
@@ -164,6 +177,14 @@ impl Machine {
             *taken += u64::from(verdict != Verdict::Refuse) * u64::from(offer.messages);
             verdict
         });
+        for receipt in receipts {
+            if let Some(&(id, taken @ 1..)) = slots.get(usize::from(receipt.slot))
+                && let Some(queue) = self.queues.get_mut(&id)
+            {
+                let last = queue.next_seq + taken - 1;
+                admission.insert(queue, &[receipt], last);
+            }
+        }
         for (id, _) in slots {
             if let Some(keys) = self
                 .queues
@@ -179,7 +200,7 @@ impl Machine {
     }
 
     /// Prepares the lookups of `checks` in those queues of the entry whose index is incomplete.
-    fn index_keys(&mut self, entry: &EntryBuilder, checks: &[KeyRecord]) {
+    pub(super) fn index_keys(&mut self, entry: &EntryBuilder, checks: &[KeyRecord]) {
         let (mut wanted, mut budget) = (FxHashSet::default(), INDEXED_MAX);
         for slot in &entry.slots {
             let queue = self.queues.get_mut(&slot.queue);

@@ -27,6 +27,7 @@ impl Machine {
         let mut outcome = Outcome::default();
         let is_mirrored = self.lead != Lead::Local;
         let (restores, has_keys) = (entry.take_restores(), !entry.keys.is_empty());
+        entry.is_committed |= has_keys && entry.keys.iter().any(|key| key.scope.is_of_outbox());
         self.decide_on_overhead(entry, restores);
         let meets_deletion = entry.queues().any(|id| self.is_refused_as_deleted(id));
         if meets_deletion {
@@ -202,7 +203,7 @@ impl Machine {
             .iter()
             .map(|slot| {
                 let queue = self.queues.get(&slot.queue)?;
-                (queue.settings.overflow != Overflow::DropHead).then(|| {
+                (queue.settings.overflow != Overflow::DropHead && !entry.is_committed).then(|| {
                     let passes_on = queue.passes_on(entry, store);
                     let marks = passes_on.then(|| (queue.next_seq, Vec::new()));
                     (

@@ -185,6 +185,7 @@ impl Machine {
             counters: _,
             planned: _,
             overhead: _,
+            holds: _,
         } = Notes::decode(&mut ByteReader::new(piece))?;
         if self.lead != Lead::Local {
             self.announce(id, effects);

@@ -147,6 +147,7 @@ impl Machine {
         {
             queue.end_reattach(now_ms);
         }
+        self.end_committed_holds(now_ms, store, effects);
         self.run_all(now_ms, store, effects);
     }
 
@@ -200,6 +201,9 @@ impl Machine {
             if *outcome == PartOutcome::Applied {
                 self.apply(entry, location, now_ms, store, effects)?;
             }
+        }
+        for hold in &applied.committed_holds {
+            self.apply_commit(*hold, now_ms, store, effects);
         }
         Ok(())
     }

@@ -186,6 +186,7 @@ impl Machine {
         store: &dyn Store,
         effects: &mut Effects,
     ) {
+        self.keep_held(id, slot, now_ms, store, effects);
         self.with(id, now_ms, store, effects, |queue, ctx| {
             queue.release(slot, false, ctx);
             queue.run(ctx);
@@ -202,6 +203,7 @@ impl Machine {
         store: &dyn Store,
         effects: &mut Effects,
     ) {
+        self.keep_held(id, slot, now_ms, store, effects);
         self.with(id, now_ms, store, effects, |queue, ctx| {
             queue.release(slot, true, ctx);
             queue.run(ctx);

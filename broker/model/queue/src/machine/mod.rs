@@ -5,6 +5,7 @@
 //! | subject | files |
 //! |---|---|
 //! | admitting and applying entries | `entries`, `dedup`, `tracking` |
+//! | transactions | `refusals`, `holds` |
 //! | consumers, settles and timers | `leader`, `settles`, `amend`, `dead_letters`, `streams` |
 //! | starting from a checkpoint and a log | `recovery`, `bounds`, `damage` |
 //! | leading a replicated group | `lead`, `handover`, `late_reattach`, `export` |
@@ -23,6 +24,7 @@ mod deletion;
 mod entries;
 mod export;
 pub(crate) mod handover;
+mod holds;
 mod late_reattach;
 mod lead;
 mod leader;
@@ -30,6 +32,7 @@ mod paging;
 mod picks;
 mod queue_ref;
 mod recovery;
+mod refusals;
 mod settles;
 mod shed;
 pub(crate) mod streams;
@@ -127,6 +130,9 @@ pub struct Effects {
     pub(crate) discards: Option<Box<crate::Discards>>,
     /// See [`Effects::pause_dead_letters`].
     pub(crate) dead_letter_pause: std::sync::Weak<()>,
+    /// Set while a transaction's settles are applied. The log then marks each rejected message as a
+    /// dead letter, so that no restart and no later leader delivers it again.
+    pub marks_letters: bool,
 }
 
 /// The maximum length of [`Effects::gone`]. Further removals are not reported.
@@ -254,6 +260,7 @@ pub struct Machine {
     unconditional_deletes: deletion::UnconditionalDeletes,
     /// The duplicates in the entry that is being admitted, if the queues are observed.
     duplicates: Vec<(u32, usize)>,
+    holds: holds::Holds,
 }
 
 impl std::fmt::Debug for Machine {
@@ -286,6 +293,7 @@ impl Machine {
             deleted: Tally::default(),
             unconditional_deletes: Default::default(),
             duplicates: Vec::new(),
+            holds: Default::default(),
         }
     }
 
@@ -322,6 +330,7 @@ impl Machine {
     pub fn remove(&mut self, id: QueueId, store: &dyn Store) -> Option<Removed> {
         let mut queue = self.queues.remove(&id)?;
         self.keyed.remove(&id);
+        self.holds.remove_queue(id);
         if !queue.has_conditional_delete {
             self.note_unconditional_delete(id);
         }

@@ -4,6 +4,7 @@ use super::{Effects, Machine};
 use crate::account::Reason;
 use crate::consumer::UnackedRange;
 use crate::entry::SETTLED_ACKED;
+use crate::queue::Queue;
 use crate::settled::{SettleCause, SettledRange};
 use crate::{ConsumerSlot, EntryBuilder, QueueId, SettleRange, Store};
 
@@ -157,25 +158,27 @@ impl Machine {
         settled.unwrap_or(0)
     }
 
-    /// Adds to `entry` the removals that [`Machine::settle`] would log for `settle`, and changes
+    /// Adds to `entry` what [`Machine::settle`] would log for a transaction's `settle`, and changes
     /// nothing. A replay ignores them when they are logged a second time.
     pub fn record_settle(&mut self, settle: &SettleRange, entry: &mut EntryBuilder) {
         let Some(queue) = self.queues.get_mut(&settle.queue) else {
             return;
         };
-        let removes = match settle.how {
-            Settle::Ack => true,
-            // A dead letter is settled when it has reached its targets.
-            Settle::Drop => !queue.settings.dead_letter,
-            Settle::Requeue => false,
-        };
+        let removes = settle.how != Settle::Requeue;
+        // A dead letter is settled when it has reached its targets.
+        let is_letter = settle.how == Settle::Drop && queue.settings.dead_letter;
         let UnackedRange { slot, first, count } = settle.range;
         let consumer = queue.consumers.find(slot);
         let Some(consumer) = consumer.filter(|_| removes && queue.stream.is_none()) else {
             return;
         };
         let held = consumer.held_in(first, first.saturating_add(count.into()));
-        for hot in held.filter(|hot| hot.location.is_journaled()) {
+        let held = held.filter(|hot| hot.location.is_journaled());
+        if is_letter {
+            let marks = Vec::from_iter(held.map(|hot| (hot.seq, Queue::rejected_mark())));
+            return entry.returned(settle.queue, &marks);
+        }
+        for hot in held {
             let overhead = queue.overhead.of(hot);
             entry.settle_with_overhead(settle.queue, SETTLED_ACKED, hot.settled_range(), overhead);
         }

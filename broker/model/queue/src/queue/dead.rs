@@ -419,6 +419,11 @@ impl Queue {
         self.discard_at(None, hot, reason, ctx);
     }
 
+    /// The delivery count that marks a rejected message in the log.
+    pub fn rejected_mark() -> u32 {
+        mark(DeadReason::Rejected, TargetFilter::default())
+    }
+
     /// A delay queue passes its messages on, and a stream only forgets them.
     fn count_discard(&self, reason: Option<DeadReason>, ctx: &mut Ctx<'_>) {
         if self.stream.is_none() && !self.settings.is_delay_queue() {
@@ -452,7 +457,7 @@ impl Queue {
         };
         // The mark frees the key, even if the letter's target is unavailable. Without it, the next
         // leader would also take the letter for a ready message, and delete it with the queue.
-        if holds_key || self.may_end_after_failover(ctx) {
+        if holds_key || ctx.effects.marks_letters || self.may_end_after_failover(ctx) {
             self.note(&mut letter, TargetFilter::default(), ctx);
         }
         let dead = self.dead.get_or_insert_default();

@@ -127,6 +127,8 @@ impl Queue {
             planned: (*has_loaded_rules || planned.is_some()).then(|| Box::new(exact)),
             tracking: stream.as_ref().and_then(|stream| stream.tracking.clone()),
             overhead: overhead.of_all(),
+            // The log has these at all times.
+            holds: Default::default(),
         }
     }
 
@@ -149,6 +151,8 @@ impl Queue {
             tracking,
             bounds,
             overhead,
+            // See `Machine::restore_holds`.
+            holds: _,
         } = notes;
         self.overhead = Overhead::restored(overhead);
         if let Some(stream) = &mut self.stream {

@@ -84,7 +84,10 @@ impl Replica {
             put(u64::MAX);
         }
         self.amendments.digest_words(&mut put);
-        self.keys.digest_words(put);
+        self.keys.digest_words(&mut put);
+        let mut transactions = Vec::new();
+        self.transactions.encode(&mut transactions);
+        crate::handover::records::put_words(&transactions, &mut put);
     }
 
     /// The bytes of a checkpoint. Little-endian:
@@ -126,6 +129,7 @@ impl Replica {
         }
         crate::checkpoint::append_keys(&self.keys, &mut out);
         crate::checkpoint::append_amendments(&self.amendments, &mut out);
+        self.transactions.append_section(&mut out);
         out
     }
 
@@ -195,6 +199,7 @@ impl Replica {
         }
         let sections = Sections::read(&mut c)?;
         (replica.keys, replica.amendments) = (sections.keys, sections.amendments);
+        replica.transactions = sections.transactions;
         Ok(replica)
     }
 }

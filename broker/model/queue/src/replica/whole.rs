@@ -61,6 +61,8 @@ impl WholeQueue {
             keys,
             amendments,
             sessions: _,
+            // The outbox stays with its group. A queue's holds are in its notes.
+            transactions: _,
             floor: _,
             capture: _,
             keeps_settled: _,

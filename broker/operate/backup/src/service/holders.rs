@@ -8,7 +8,7 @@ use leveret_cluster::GroupId;
 use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
 use leveret_node::admin::Peers;
-use leveret_node::{AdminRequest, Node};
+use leveret_node::{AdminRequest, CommitPause, Node};
 
 use super::part::{Part, is_saved};
 use super::temporary;
@@ -78,7 +78,8 @@ impl Drop for RemotePart {
 }
 
 impl Holder {
-    /// Captures the queues of a backup. It starts again if a move has ended meanwhile.
+    /// Captures the queues of a backup. It starts again if a move has ended meanwhile, or if the
+    /// pause of the transactions has run out.
     pub(super) fn capture_all(
         node: &Node,
         vhost: Option<&str>,
@@ -92,8 +93,18 @@ impl Holder {
         let (revision, begun) = (|| node.topology().moves().revision, leveret_host::now());
         loop {
             let before = revision();
-            let captured: Result<Vec<_>, _> = Holder::start_all(node, vhost, lease)
+            let mut pause = CommitPause::new(node.queues());
+            let captured: Result<Vec<_>, _> = Holder::start_all(node, vhost, lease, &mut pause)
                 .and_then(|holders| holders.into_iter().map(finish).collect());
+            if captured.is_ok() && !pause.holds() {
+                if begun.age() >= MOVES_TIMEOUT {
+                    return Err(temporary(
+                        "the nodes are too slow to capture their queues while transactions pause",
+                    ));
+                }
+                continue;
+            }
+            drop(pause);
             // Another node may have seen the move first.
             let has_moved =
                 || node.metadata().await_current_metadata().is_ok() && revision() != before;
@@ -108,6 +119,7 @@ impl Holder {
         node: &Node,
         vhost: Option<&str>,
         lease: Duration,
+        pause: &mut CommitPause,
     ) -> Result<Vec<Holder>, Failure> {
         let peers = node.admin().peers();
         let Some(own) = peers.own_id() else {
@@ -121,6 +133,7 @@ impl Holder {
                 .backup()
                 .plan_capture(|queue| is_saved(queue, vhost), &captured);
             let plan = plan.map_err(temporary)?;
+            (pause.extend(plan.values().flatten().copied())).map_err(temporary)?;
             if plan.is_empty() {
                 return Ok(holders);
             }

@@ -19,6 +19,7 @@ mod queues;
 mod refusals;
 mod resources;
 mod tls;
+mod transactions;
 
 use crate::diagnosis::Finding;
 use crate::facts::{Facts, Presence, Scope};
@@ -40,6 +41,7 @@ pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
     clients::check(facts, scope, &mut findings);
     consumers::check(facts, &mut findings);
     dead_letters::check(facts, &mut findings);
+    transactions::check(facts, &mut findings);
     message_keys::check(facts, &mut findings);
     calls::check(facts, scope, &mut findings);
     federation::check_shovels(facts, scope, &mut findings);

@@ -263,6 +263,7 @@ impl Connection {
                     && let Some((_, late)) = writer.split_message_id(id)
                 {
                     channel.note_response(client, late, false);
+                    channel.note_late_settlement(late, false);
                 }
                 for tag in tags {
                     channel.settle(client, tag, false, *how)?;

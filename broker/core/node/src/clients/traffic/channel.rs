@@ -284,6 +284,11 @@ impl Flow {
         &self.totals
     }
 
+    /// Whether the channel has published a message.
+    pub(crate) fn has_published(&self) -> bool {
+        self.publishes.is_some() || self.stats.publish > 0 || self.totals.stats().publish > 0
+    }
+
     /// Marks the statistics as changed, and returns whether they were unchanged before.
     #[inline]
     fn mark(&mut self) -> bool {

@@ -112,7 +112,7 @@ fn passes_on(queue: &QueueInfo) -> bool {
 }
 
 /// Whether the queue refuses messages at a length limit.
-fn refuses_at_limit(queue: &QueueInfo) -> bool {
+pub(in crate::queues) fn refuses_at_limit(queue: &QueueInfo) -> bool {
     let target = &queue.settings;
     let has_limit = target.max_length.is_some() || target.max_length_bytes.is_some();
     let is_held = RestoreHold::of_queue(queue) == Some(RestoreHold::Held);

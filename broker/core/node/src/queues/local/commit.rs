@@ -3,6 +3,7 @@
 //! Its records go to the journal as one unit, which a restart replays whole or not at all. Very many
 //! settles are recorded in slices before that unit, and applied in slices after it.
 
+use leveret_queue::transaction::Failure;
 use leveret_queue::{EntryBuilder, Location, SettleRange};
 use leveret_replication::slices::TimedGuard;
 use leveret_storage::{AppendError, Journal};
@@ -38,7 +39,7 @@ impl QueueGroup {
             units.push((group, part, recorded));
         }
         let (committed, mut follow_up) = Self::commit_unit(units, journal, now_ms)?;
-        if committed.refused {
+        if committed.failure.is_some() {
             later.clear();
         }
         for (group, settles, _no_checkpoint) in later {
@@ -69,8 +70,8 @@ impl QueueGroup {
         entries.filter(|entry| !entry.is_empty()).collect()
     }
 
-    /// Locks the groups, applies the parts, and logs them as one unit with the recorded settles. No
-    /// settle is applied or logged if a queue refuses a publish.
+    /// Locks the groups, applies the parts, and logs them as one unit with the recorded settles.
+    /// Nothing is applied or logged if a queue refuses a publish.
     fn commit_unit(
         parts: Vec<(&QueueGroup, Part, Vec<EntryBuilder>)>,
         journal: &Journal,
@@ -82,26 +83,31 @@ impl QueueGroup {
         let publishes = parts.iter().any(|(_, part, _)| part.entry.is_some());
         let is_logged = publishes || journal.has_last_room(0);
         let mut records = Vec::new();
-        let mut admitted = Vec::with_capacity(parts.len());
+        let mut locked = Vec::with_capacity(parts.len());
         for (group, part, recorded) in parts {
             let mut guard = group.state.lock_for("transaction");
             let state = &mut *guard;
             let mut entry = part.entry.unwrap_or_default();
-            group.store.report_refused_references(&mut state.effects);
-            let outcome =
-                state
-                    .machine
-                    .admit(&mut entry, now_ms, &*group.store, &mut state.effects);
-            committed.refused |= !outcome.refused.is_empty();
-            admitted.push((group, guard, entry, part.settles, recorded));
-        }
-        let mut ready = Vec::with_capacity(admitted.len());
-        for (group, mut guard, entry, settles, mut recorded) in admitted {
-            let state = &mut *guard;
-            match committed.refused {
-                true => recorded.clear(),
-                false => Self::settle(state, &group.store, &settles, now_ms),
+            if (state.machine).refuses(&mut entry, now_ms, &*group.store, &mut state.effects) {
+                committed.failure = Some(Failure::Refused);
             }
+            locked.push((group, guard, entry, part.settles, recorded));
+        }
+        let mut follow_up = FollowUp::default();
+        if committed.failure.is_some() {
+            for (group, guard, ..) in locked {
+                follow_up.merge(group.finish(guard));
+            }
+            return Ok((committed, follow_up));
+        }
+        let mut ready = Vec::with_capacity(locked.len());
+        for (group, mut guard, mut entry, settles, recorded) in locked {
+            let state = &mut *guard;
+            entry.is_committed = true;
+            (state.machine).admit(&mut entry, now_ms, &*group.store, &mut state.effects);
+            state.effects.marks_letters = true;
+            Self::settle(state, &group.store, &settles, now_ms);
+            state.effects.marks_letters = false;
             // The settlements are part of the same atomic journal unit.
             let settled = recorded.into_iter().chain(state.effects.take_journal());
             for settled in settled.filter(|_| is_logged) {
@@ -120,7 +126,6 @@ impl QueueGroup {
         }
         let locations = journal.append_unit(records, true)?;
         committed.at = locations.last().copied();
-        let mut follow_up = FollowUp::default();
         for (group, mut guard, entry, record) in ready {
             let at = record.and_then(|record| locations.get(record));
             let location = at.map_or(Location::NONE, |at| Location(at.to_u64()));

@@ -1,25 +1,42 @@
-//! Transactions (the AMQP `tx` class): publishes and settlements in several groups that are
-//! committed together.
+//! Transactions (the AMQP `tx` class): publishes and settlements that all take effect, or none.
 //!
-//! If a queue refuses a publish, no settlement applies. The channel then closes, which requeues the
-//! messages that the transaction has consumed.
+//! A standalone node locks the groups, and journals their parts as one unit. In a cluster, the
+//! client's node runs the `coordinator`, and the leader of the group with the commit point runs the
+//! `forwarder`. `docs/internals/transactions.md` has the design.
+
+mod coordinator;
+mod forwarder;
+mod pause;
+mod per_group;
+mod steps;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
-use leveret_cluster::{GroupId, Notify};
+use leveret_bytes::ClusterFeature;
+use leveret_cluster::{GroupId, MIRRORED_DURABLE};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::memory::Area;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, Settle, SettleRange, UnackedRange};
-use leveret_replication::session::Refused;
-use leveret_storage::AppendError;
 use leveret_topology::QueueInfo;
-use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 
+pub use self::forwarder::WaitingParts;
+pub use self::pause::CommitPause;
 use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
+use crate::queues::route_entries::enqueue_together;
 use crate::queues::settle_slices;
-use crate::{Committed, DuplicateChecks, EntrySink, Queues, enqueue_route};
+use crate::{DuplicateChecks, EntrySink, Queues, enqueue_route};
+
+/// A cluster member's state for transactions.
+#[derive(Default)]
+pub(crate) struct Transactions {
+    /// The number of this process's latest transaction.
+    latest: AtomicU64,
+    pub(super) forwarder: forwarder::Forwarder,
+}
 
 /// The part of a transaction that belongs to one group.
 #[derive(Debug, Default)]
@@ -28,12 +45,27 @@ pub(super) struct Part {
     pub settles: Vec<SettleRange>,
 }
 
+/// A replicated queue that a transaction publishes to.
+#[derive(Clone, Copy, Debug)]
+struct Target {
+    /// Its group at the first publish.
+    group: GroupId,
+    /// The size of the bodies that it gets.
+    bytes: usize,
+    may_refuse_duplicates: bool,
+}
+
 /// Publishes and settles to be committed together.
 #[derive(Debug, Default)]
 pub struct Transaction {
+    /// The settles, and the publishes to local groups.
     parts: BTreeMap<GroupId, Part>,
-    /// The group of each queue at its first publish. Its messages stay in one entry even if it moves.
-    groups: rustc_hash::FxHashMap<QueueId, GroupId>,
+    /// The publishes to replicated queues. A message is in it once, however many groups get it.
+    entry: Option<EntryBuilder>,
+    targets: FxHashMap<QueueId, Target>,
+    /// The channel has published before it entered transaction mode. Those messages may still be in
+    /// flight, and the transaction's must not overtake them.
+    pub(crate) follows_publishes: bool,
 }
 
 impl EntrySink for Transaction {
@@ -54,17 +86,21 @@ impl Transaction {
         checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
     ) -> bool {
-        let mut queues = std::borrow::Cow::Borrowed(queues);
-        for at in 0..queues.len() {
-            let group = *self
-                .groups
-                .entry(queues[at].id.0)
-                .or_insert(queues[at].group);
-            if group != queues[at].group {
-                Arc::make_mut(&mut queues.to_mut()[at]).group = group;
-            }
+        if queues.iter().any(|queue| queue.group < MIRRORED_DURABLE) {
+            return enqueue_route(self, queues, checks, message);
         }
-        enqueue_route(self, &queues, checks, message)
+        let bytes: usize = message.body.iter().map(|part| part.len()).sum();
+        for queue in queues {
+            let target = self.targets.entry(queue.id.0).or_insert(Target {
+                group: queue.group,
+                bytes: 0,
+                may_refuse_duplicates: false,
+            });
+            target.bytes += bytes;
+            target.may_refuse_duplicates |=
+                checks.is_some_and(|checks| checks.may_refuse(queue.id.0));
+        }
+        enqueue_together(self.entry.get_or_insert_default(), queues, checks, message)
     }
 
     /// Adds the settlement of a range of deliveries.
@@ -76,48 +112,22 @@ impl Transaction {
             .push(SettleRange { queue, how, range });
     }
 
-    /// Puts the settlements of moved queues into the parts of their present groups.
-    fn regroup_settles(&mut self, queues: &Queues) {
-        let mut moved = Vec::new();
-        self.parts.retain(|known, part| {
-            let has_moved = |settle: &mut SettleRange| {
-                self.groups.get(&settle.queue) != Some(known)
-                    && queues.group_of(settle.queue, *known) != *known
-            };
-            moved.extend(
-                part.settles
-                    .extract_if(.., has_moved)
-                    .map(|settle| (*known, settle)),
-            );
-            part.entry.is_some() || !part.settles.is_empty()
-        });
-        for (known, SettleRange { queue, how, range }) in moved {
-            self.settle(queues.group_of(queue, known), queue, how, range);
-        }
-    }
-
-    /// Removes and returns the settlements if the transaction publishes, and spans several groups.
-    /// They are submitted after all publishes are accepted and committed, so a crash in between
-    /// causes a duplicate and never a loss.
-    fn take_settles(&mut self) -> Vec<(GroupId, Vec<SettleRange>)> {
-        let publishes = self.parts.values().any(|part| part.entry.is_some());
-        if self.parts.len() < 2 || !publishes {
-            return Vec::new();
-        }
-        let parts = self.parts.iter_mut();
-        let settles = parts.map(|(group, part)| (*group, std::mem::take(&mut part.settles)));
-        settles.filter(|(_, settles)| !settles.is_empty()).collect()
-    }
-
     /// The total size of the published entries.
     pub fn bytes(&self) -> u64 {
-        let entries = self.parts.values().filter_map(|part| part.entry.as_ref());
-        entries.map(|entry| entry.len() as u64).sum()
+        let local = self.parts.values().filter_map(|part| part.entry.as_ref());
+        local
+            .chain(&self.entry)
+            .map(|entry| entry.len() as u64)
+            .sum()
     }
 
     /// Sets the enqueue time of all messages. RabbitMQ counts their age from the commit.
     fn set_time(&mut self, now_ms: u64) {
-        for entry in self.parts.values_mut().filter_map(|p| p.entry.as_mut()) {
+        let local = self
+            .parts
+            .values_mut()
+            .filter_map(|part| part.entry.as_mut());
+        for entry in local.chain(&mut self.entry) {
             entry.date(now_ms);
         }
     }
@@ -128,7 +138,7 @@ impl Queues {
     pub(crate) fn transaction_bytes_max(&self) -> usize {
         /// Less than one journal record.
         const STANDALONE_MAX: usize = 192 << 20;
-        /// Each group's part must fit into one frame between nodes.
+        /// The whole transaction must fit into one frame between nodes.
         const CLUSTER_MAX: usize = 48 << 20;
         if self.is_replicated() {
             CLUSTER_MAX
@@ -162,28 +172,7 @@ impl Queues {
         (Area::Transactions.bytes() as u64, limit.max(LIMIT_MIN))
     }
 
-    /// Commits to local groups atomically: locks the groups in ascending order, appends their
-    /// records to the journal as one unit, then applies them.
-    ///
-    /// # Errors
-    /// Returns an error if the journal is poisoned. No publish was applied.
-    pub fn commit(&self, transaction: Transaction, now_ms: u64) -> Result<Committed, AppendError> {
-        let mut parts = Vec::new();
-        for (id, part) in transaction.parts {
-            if let Some(group) = self.group(id) {
-                parts.push((group.as_ref(), part));
-            }
-        }
-        let (committed, follow_up) = QueueGroup::commit(parts, self.base.store.journal(), now_ms)?;
-        self.run_follow_up(follow_up, now_ms);
-        Ok(committed)
-    }
-
     /// Commits a client's transaction. The answer may come later, through `reply`.
-    ///
-    /// In a cluster the commit is atomic per group only. Publishes go first, then settlements, and
-    /// the answer comes when all groups have committed. As in RabbitMQ, a node that dies earlier
-    /// can leave the transaction applied in some groups and not in others.
     pub(crate) fn commit_for(
         self: &Arc<Self>,
         mut transaction: Transaction,
@@ -210,137 +199,48 @@ impl Queues {
         now_ms: u64,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        if self.is_replicated() {
-            if transaction
-                .parts
-                .keys()
-                .any(|id| self.session(*id).is_none())
-            {
-                let text = "a queue of the transaction is not available on this node yet";
-                return Some(Answer::Unavailable(text.to_owned()));
+        if !self.is_replicated() {
+            return Some(self.commit_local(transaction, now_ms));
+        }
+        let Some(cluster) = self.cluster() else {
+            let text = "this node has not joined its cluster yet";
+            return Some(Answer::Unavailable(text.to_owned()));
+        };
+        for target in transaction.targets.values() {
+            let entry = transaction.entry.as_ref();
+            if self.base.blocker.is_group_blocked(target.group) {
+                (self.base.blocker).block_if_alarmed(target.group, entry, reply.outbox());
+                break;
             }
-            self.commit_replicated(transaction, reply);
-            return None;
         }
-        let bytes = transaction.bytes();
-        if bytes > 0 && !self.base.store.journal().has_room(bytes) {
-            return Some(Answer::Unavailable(crate::DISK_FULL.to_owned()));
+        if ClusterFeature::AtomicTransactions.is_in(self.base.cluster_version()) {
+            let commit = coordinator::commit(Arc::clone(self), transaction, Arc::clone(reply));
+            leveret_host::spawn_on(cluster.rpc.runtime(), commit);
+        } else {
+            per_group::commit(self, transaction, reply);
         }
-        Some(match self.commit(transaction, now_ms) {
-            Ok(committed) => Answer::Committed(committed),
+        None
+    }
+
+    /// Commits to local groups: locks the groups in ascending order, appends their records to the
+    /// journal as one unit, then applies them.
+    fn commit_local(&self, transaction: Transaction, now_ms: u64) -> Answer {
+        let (bytes, journal) = (transaction.bytes(), self.base.store.journal());
+        if bytes > 0 && !journal.has_room(bytes) {
+            return Answer::Unavailable(crate::DISK_FULL.to_owned());
+        }
+        let mut parts = Vec::new();
+        for (id, part) in transaction.parts {
+            if let Some(group) = self.group(id) {
+                parts.push((group.as_ref(), part));
+            }
+        }
+        match QueueGroup::commit(parts, journal, now_ms) {
+            Ok((committed, follow_up)) => {
+                self.run_follow_up(follow_up, now_ms);
+                Answer::Committed(committed)
+            }
             Err(error) => Answer::Unavailable(error.to_string()),
-        })
-    }
-
-    /// Submits each part to its group. `reply` is answered when all have committed.
-    fn commit_replicated(
-        self: &Arc<Self>,
-        mut transaction: Transaction,
-        reply: &Arc<PendingReply>,
-    ) {
-        transaction.regroup_settles(self);
-        let pending = Arc::new_cyclic(|pending| PendingCommit {
-            queues: Arc::downgrade(self),
-            reply: Arc::clone(reply),
-            this: pending.clone(),
-            settles: Mutex::new(transaction.take_settles()),
-            parts: Mutex::new(None),
-        });
-        let mut parts = Vec::with_capacity(transaction.parts.len());
-        for (group, part) in transaction.parts {
-            if let Some(session) = self.session(group) {
-                self.base
-                    .blocker
-                    .block_if_alarmed(group, part.entry.as_ref(), reply.outbox());
-                let waker: Arc<dyn Notify> = pending.clone();
-                let refused = Refused::default();
-                let number = session.submit_transaction(part.entry, &part.settles, waker, &refused);
-                parts.push((group, number, refused));
-            }
         }
-        *pending.parts.lock() = Some(parts);
-        pending.notify();
-    }
-}
-
-/// A replicated transaction that waits for its groups to commit.
-struct PendingCommit {
-    queues: Weak<Queues>,
-    reply: Arc<PendingReply>,
-    /// A reference to itself, to be notified when the deferred settlements commit.
-    this: Weak<PendingCommit>,
-    /// Settlements that are submitted, and added to `parts`, once all publishes have committed.
-    settles: Mutex<Vec<(GroupId, Vec<SettleRange>)>>,
-    /// For each submission: its group, its session number and its refusals. `None` until all are
-    /// submitted, and again after completion.
-    parts: Mutex<Option<Vec<(GroupId, u64, Refused)>>>,
-}
-
-impl Notify for PendingCommit {
-    fn notify(&self) {
-        let Some(queues) = self.queues.upgrade() else {
-            return;
-        };
-        let mut parts = self.parts.lock();
-        let is_committed =
-            |(group, number, _): &(GroupId, u64, Refused)| queues.committed(*group) >= *number;
-        let Some(mut done) = parts.take_if(|parts| parts.iter().all(is_committed)) else {
-            return;
-        };
-        drop(parts);
-        let settles = std::mem::take(&mut *self.settles.lock());
-        let refused = done
-            .iter()
-            .any(|(_, _, refused)| !refused.lock().is_empty());
-        if !settles.is_empty() && !refused {
-            for (group, settles) in settles {
-                if let (Some(session), Some(pending)) = (queues.session(group), self.this.upgrade())
-                {
-                    let waker: Arc<dyn Notify> = pending;
-                    let number = session.submit(None, &settles, Some(waker), None);
-                    done.push((group, number, Refused::default()));
-                }
-            }
-            *self.parts.lock() = Some(done);
-            return self.notify();
-        }
-        self.reply
-            .answer(Answer::Committed(Committed { at: None, refused }));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use leveret_queue::ConsumerSlot;
-
-    use super::*;
-
-    /// The groups whose settlements are deferred until the publishes have committed.
-    fn deferred(publishes: &[GroupId], settles: &[GroupId]) -> Vec<GroupId> {
-        let mut transaction = Transaction::default();
-        for group in publishes {
-            let part = transaction.parts.entry(*group).or_default();
-            part.entry = Some(EntryBuilder::default());
-        }
-        for group in settles {
-            let range = UnackedRange {
-                slot: ConsumerSlot::from_key(1),
-                first: 1,
-                count: 1,
-            };
-            transaction.settle(*group, 5, Settle::Ack, range);
-        }
-        let taken = transaction.take_settles().into_iter();
-        taken.map(|(group, _)| group).collect()
-    }
-
-    /// Otherwise a node crash could acknowledge a message and lose what was published for it.
-    #[test]
-    fn settlements_wait_for_publishes_in_other_groups() {
-        assert_eq!(deferred(&[512], &[256]), [256]);
-        assert_eq!(deferred(&[256, 512], &[256]), [256]);
-        // A single group commits both atomically.
-        assert!(deferred(&[256], &[256]).is_empty());
-        assert!(deferred(&[], &[256, 512]).is_empty());
     }
 }

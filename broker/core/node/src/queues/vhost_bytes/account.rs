@@ -16,6 +16,8 @@ const REPORT_INTERVAL_MS: u64 = 500;
 const IN_FLIGHT_MS: u64 = 1000;
 /// The shortest time between two warnings. A slow consumer ends and starts blocks more often.
 const WARNING_INTERVAL_MS: u64 = 60_000;
+/// The figure of an outbox counts for this long. It is sent with each measurement unless it is 0.
+const OUTBOX_FIGURE_MS: u64 = 1500;
 /// A block is overrun when the usage is this far above twice its peak. Results that wait for the
 /// acks of their inputs can at most double the usage.
 const OVERRUN_BYTES: u64 = 1 << 20;
@@ -55,6 +57,9 @@ pub(super) struct Account {
     max_bytes: u64,
     /// The latest figure of each group in which the virtual host has a queue.
     groups: LiteMap<GroupId, Option<Figure>>,
+    /// The size of its transactions' parts that wait in each group's outbox, and the time of that
+    /// figure.
+    outboxes: LiteMap<GroupId, (u64, u64)>,
     /// The size of its retained messages and wills.
     stored_bytes: u64,
     /// Until this time, a missing figure blocks the publishers.
@@ -71,6 +76,7 @@ impl Account {
             vhost,
             max_bytes: u64::MAX,
             groups: LiteMap::new(),
+            outboxes: LiteMap::new(),
             stored_bytes: 0,
             await_until_ms,
             blocked: None,
@@ -91,9 +97,9 @@ impl Account {
     /// [`Account::used`] without the overhead of the queued messages.
     pub(super) fn body_bytes(&self) -> u64 {
         let figures = self.groups.values().flatten();
-        figures.fold(self.stored_bytes, |sum, figure| {
-            sum.saturating_add(figure.bytes)
-        })
+        let waiting = self.outboxes.values().map(|(bytes, _)| *bytes);
+        let outside = waiting.fold(self.stored_bytes, u64::saturating_add);
+        figures.fold(outside, |sum, figure| sum.saturating_add(figure.bytes))
     }
 
     /// Sets the limit, the bytes outside queues, and the groups that count.
@@ -108,6 +114,11 @@ impl Account {
         self.groups = groups.map(with_figure).collect();
     }
 
+    /// Takes the figure of an outbox. It counts from the next [`Account::record`] on.
+    pub(super) fn record_outbox(&mut self, group: GroupId, bytes: u64, now_ms: u64) {
+        self.outboxes.insert(group, (bytes, now_ms));
+    }
+
     /// Takes new figures, and starts or ends the block.
     pub(super) fn record(&mut self, figures: &Figures, blocker: &Blocker, now_ms: u64) {
         for (group, new) in figures {
@@ -115,6 +126,8 @@ impl Account {
                 *figure = Some(new.clone());
             }
         }
+        self.outboxes
+            .retain(|_, (_, at_ms)| now_ms < *at_ms + OUTBOX_FIGURE_MS);
         if self.groups.values().all(Option::is_some) {
             self.await_until_ms = 0;
         }

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::METADATA_GROUP;
-use leveret_topology::{Name, Topology};
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_topology::{Name, QueueId, Topology};
 use parking_lot::Mutex;
 
 use self::account::Account;
@@ -105,6 +105,9 @@ impl VhostBytes {
         let listed = meter.list(&topology, limited.keys(), changes);
         drop(topology);
         let visited = meter.measure(&self.queues).max(listed);
+        if !limited.is_empty() {
+            self.measure_outboxes();
+        }
         self.accounts.lock().retain(|vhost, account| {
             let is_kept = limited.contains_key(vhost);
             if !is_kept {
@@ -137,6 +140,33 @@ impl VhostBytes {
         }
         let queues = u32::try_from(visited).unwrap_or(u32::MAX);
         (!limited.is_empty()).then(|| INTERVAL.max(INTERVAL_PER_QUEUE * queues))
+    }
+
+    /// Records and announces the parts of transactions that wait in the outboxes that this node
+    /// leads. A part that has not waited for one interval counts only in its queue.
+    fn measure_outboxes(&self) {
+        let mut sizes = BTreeMap::<(Name, GroupId), u64>::new();
+        for ((home, queue), parts) in self.queues.waiting_parts(INTERVAL) {
+            if let Some(queue) = self.base.topology().queue_by_id(QueueId(queue)) {
+                *sizes.entry((queue.vhost.clone(), home)).or_default() += parts.bytes;
+            }
+        }
+        for ((vhost, home), bytes) in sizes {
+            let report = [&bytes.to_le_bytes(), vhost.as_bytes()].concat();
+            self.receive_outbox(home, &report);
+            if let Some(cluster) = self.queues.cluster() {
+                cluster.rpc.broadcast(kind::OUTBOX_BYTES, home, &report);
+            }
+        }
+    }
+
+    /// Handles an `OUTBOX_BYTES` frame. Returns `None` if it is malformed.
+    pub(crate) fn receive_outbox(&self, home: GroupId, body: &[u8]) -> Option<()> {
+        let (bytes, vhost) = body.split_first_chunk()?;
+        if let Some(account) = self.accounts.lock().get_mut(str::from_utf8(vhost).ok()?) {
+            account.record_outbox(home, u64::from_le_bytes(*bytes), self.base.now_ms());
+        }
+        Some(())
     }
 
     fn limited_vhosts(topology: &Topology) -> BTreeMap<Name, Limited> {

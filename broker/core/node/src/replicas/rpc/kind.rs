@@ -56,3 +56,6 @@ pub(crate) const STREAM_ENDPOINT: u8 = 48;
 /// The sender's disk is short, so the frame's group is to drop this share of its expendable dead
 /// letters: `thousandths u16`. From data version 10 on.
 pub(crate) const GIVE_WAY: u8 = 49;
+/// The size of a virtual host's publishes that wait in the outbox of the frame's group: `bytes u64`,
+/// then the name. From cluster version 10 on.
+pub(crate) const OUTBOX_BYTES: u8 = 50;

@@ -124,6 +124,9 @@ pub enum NodeQuery {
     AuditList(leveret_audit::Query),
     /// Adds the sender's entries to the node's audit trail. Returns an empty list.
     AuditCopy(Vec<Entry>),
+    /// Returns the queues that have stalled parts of transactions, each with its `WaitingParts`.
+    /// From cluster version 10 on.
+    WaitingParts,
 }
 
 /// A query of the view of calls. A node gives no answer about a view that is off.

@@ -32,6 +32,8 @@ pub(super) struct Deadlines {
     /// The highest tag that has timed out, or 0. The settlement of an unknown tag up to this one is
     /// ignored, so a late delivery takes no memory.
     last_late_tag: u64,
+    /// The lowest and the highest tag that has timed out, until the client settles the highest.
+    unsettled_late: Option<(u64, u64)>,
     /// The timeout of the latest delivery that was requeued.
     exceeded_ms: Option<u64>,
     /// The holder of that delivery.
@@ -158,6 +160,8 @@ impl SessionChannel {
                     add_to_batch(client, &mut self.flow, self.number, requeue, &unacked);
                     self.deadlines.last_late = Some(unacked.holder());
                     self.deadlines.last_late_tag = self.deadlines.last_late_tag.max(tag);
+                    let (low, high) = self.deadlines.unsettled_late.unwrap_or((tag, tag));
+                    self.deadlines.unsettled_late = Some((low.min(tag), high.max(tag)));
                 }
             }
         });
@@ -204,6 +208,24 @@ impl SessionChannel {
                 Err(client.timeout_fault(&holder, self.number, self.deadlines.last_late_tag, ms))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Fails the open transaction, if there is one, when a settlement covers a delivery that has
+    /// timed out. Another consumer may have that message by now.
+    #[inline]
+    pub fn note_late_settlement(&mut self, tag: u64, multiple: bool) {
+        if self.deadlines.last_late_tag == 0 {
+            return;
+        }
+        let end = if multiple && tag == 0 { u64::MAX } else { tag };
+        let unsettled = &mut self.deadlines.unsettled_late;
+        let covers_late = multiple && unsettled.is_some_and(|(low, _)| low <= end);
+        unsettled.take_if(|(_, high)| *high == end || multiple && *high < end);
+        let is_late =
+            (1..=self.deadlines.last_late_tag).contains(&tag) && self.tags.get(tag).is_none();
+        if let Some(tx) = &mut self.tx {
+            tx.has_lost_delivery |= is_late || covers_late;
         }
     }
 

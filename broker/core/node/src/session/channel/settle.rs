@@ -88,6 +88,7 @@ impl SessionChannel {
         how: Settle,
     ) -> Result<(), Fault> {
         self.note_response(client, tag, multiple);
+        self.note_late_settlement(tag, multiple);
         if let Some(tx) = &mut self.tx {
             let settled = tx.settle(&mut self.tags, tag, multiple, how);
             return settled.or_else(|_| self.settle_late(client, tag, multiple, how));
@@ -133,6 +134,7 @@ impl SessionChannel {
     /// the rules of RabbitMQ 4.3, learns that it failed.
     pub fn requeue_failed(&mut self, client: &mut ClientSession, tag: u64) -> Result<(), Fault> {
         self.note_response(client, tag, false);
+        self.note_late_settlement(tag, false);
         let Some(unacked) = self.tags.take(tag) else {
             return self.check_late(tag);
         };

@@ -1,12 +1,14 @@
 //! Transactions: publishes and settlements that take effect together (AMQP 0-9-1 section 1.9).
 //!
 //! The channel collects them, routes each publish on arrival as RabbitMQ does, and passes them to
-//! the node in one piece at commit. The node decides how far the commit is atomic.
+//! the node in one piece at commit.
 
 use std::sync::Arc;
 
 use leveret_amqp10_codec::without_hidden_keys;
+use leveret_protocol::ReplyCode;
 use leveret_queue::memory::{Area, Charge};
+use leveret_queue::transaction::Failure;
 use leveret_queue::{NewMessage, Settle, Tags};
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
@@ -18,7 +20,7 @@ use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::Queues;
 use crate::session::access::UsedKeys;
 use crate::session::{ClientSession, Encoder, Fault, Held};
-use crate::{DuplicateChecks, Route, Transaction};
+use crate::{Committed, DuplicateChecks, Route, Transaction};
 
 /// Bytes charged per message for names and headers, on top of its body and properties.
 const MESSAGE_OVERHEAD: usize = 640;
@@ -53,6 +55,8 @@ pub struct Tx {
     keys: UsedKeys,
     /// The publishes, which the statistics count at the commit.
     runs: Vec<PublishRun>,
+    /// The transaction settles a delivery that the consumer timeout has taken back.
+    pub(super) has_lost_delivery: bool,
 }
 
 /// Consecutive publishes that took one route.
@@ -209,6 +213,24 @@ impl Tx {
     }
 }
 
+fn fault_of(failure: Failure) -> Fault {
+    match failure {
+        // Clients match on RabbitMQ's text, although no part is committed here.
+        Failure::Refused => Fault::precondition("partial tx completion"),
+        Failure::LostDelivery => Fault::precondition(
+            "transaction rolled back: it settles a delivery that was requeued after a consumer \
+             timeout or a failover",
+        ),
+        Failure::Fenced | Failure::Busy | Failure::Moved => Fault::precondition(
+            "transaction rolled back: this node was unreachable during the commit",
+        ),
+        Failure::Unknown => Fault::new(
+            ReplyCode::InternalError,
+            "the outcome of the commit is unknown, because a group of its queues has lost its log",
+        ),
+    }
+}
+
 fn too_large(bytes_max: usize) -> Fault {
     Fault::precondition(format!("transaction is larger than {bytes_max} bytes"))
 }
@@ -246,7 +268,10 @@ impl SessionChannel {
         if self.confirm.is_some() {
             return Err(Fault::precondition("cannot switch from confirm to tx mode"));
         }
-        self.tx.get_or_insert_default();
+        if self.tx.is_none() {
+            let tx = self.tx.insert(Box::default());
+            tx.transaction.follows_publishes = self.flow.has_published();
+        }
         Ok(())
     }
 
@@ -278,6 +303,10 @@ impl SessionChannel {
         }
         let now_ms = client.now_ms;
         let committed = client.ask(Question::Commit, |parts, reply| {
+            if tx.has_lost_delivery {
+                let failure = Some(Failure::LostDelivery);
+                return Some(Answer::Committed(Committed { at: None, failure }));
+            }
             let mut transaction = std::mem::take(&mut tx.transaction);
             for (settlement, _, unacked) in &tx.settled {
                 let range = unacked.range(*settlement);
@@ -289,8 +318,6 @@ impl SessionChannel {
             return Err(Fault::unexpected_answer(&committed));
         };
         let tx = self.take_tx()?;
-        self.count_committed(client, &tx.runs);
-        client.counts.messages_unroutable_dropped += tx.dropped;
         client.counts.messages_unroutable_returned += tx.returns.len() as u64;
         for message in &tx.returns {
             let Mandatory {
@@ -302,12 +329,13 @@ impl SessionChannel {
             } = message;
             client.return_message(self.number, (exchange, routing_key, properties, body), out);
         }
-        if committed.refused {
-            // As in RabbitMQ, the publishes that were not refused stay committed. No settlement has
-            // applied, so the end of the channel requeues those deliveries.
+        if let Some(failure) = committed.failure {
+            // The end of the channel requeues the deliveries.
             tx.restore_settled(&mut self.tags);
-            return Err(Fault::precondition("partial tx completion"));
+            return Err(fault_of(failure));
         }
+        self.count_committed(client, &tx.runs);
+        client.counts.messages_unroutable_dropped += tx.dropped;
         for (Settlement { how, .. }, _, unacked) in &tx.settled {
             if *how == Settle::Ack {
                 count_ack(client, &mut self.flow, self.number, unacked.queue);
@@ -346,6 +374,9 @@ impl SessionChannel {
     pub fn tx_rollback(&mut self) -> Result<(), Fault> {
         let tx = self.take_tx()?;
         tx.restore_settled(&mut self.tags);
+        if let Some(next) = &mut self.tx {
+            next.transaction.follows_publishes = tx.transaction.follows_publishes;
+        }
         Ok(())
     }
 }

@@ -160,6 +160,7 @@ pub(super) fn dispatch(
             base.blocker.set_peer_alarms(from, memory == 1, disk == 1);
         }
         kind::VHOST_BYTES => parts.vhost_bytes.receive(body).ok_or(SHORT)?,
+        kind::OUTBOX_BYTES => parts.vhost_bytes.receive_outbox(group, body).ok_or(SHORT)?,
         kind::GIVE_WAY => {
             let share = input.u16().or(Err(SHORT))?;
             parts.reports.give_way(group, share);

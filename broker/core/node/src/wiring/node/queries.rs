@@ -17,6 +17,7 @@ impl Node {
             NodeQuery::Calls(query) => return self.calls.answer(query),
             NodeQuery::TotalAccount => to_vec(&accounts.node_total()),
             NodeQuery::QueueAccount(group, queue) => to_vec(&accounts.node_queue(group, queue)),
+            NodeQuery::WaitingParts => to_vec(&self.queues().own_stalled_parts()),
             NodeQuery::AuditList(query) => to_vec(&audit.own_list(&query)),
             NodeQuery::AuditCopy(entries) => to_vec(&audit.accept_copies(entries)),
         };

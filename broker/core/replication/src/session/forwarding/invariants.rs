@@ -4,6 +4,7 @@ use leveret_queue::EntryBuf;
 use leveret_queue::entry::{EntryReader, Op};
 
 use super::split::queues_of_batch;
+use crate::protocol::{BatchContent, ToLeader};
 use crate::session::Session;
 use crate::session::state::{Batch, SessionState};
 
@@ -19,7 +20,8 @@ pub(super) struct Holdings {
 }
 
 fn count_publishes(batch: &Batch) -> usize {
-    let Some(entry) = batch.content.publishes() else {
+    // A switch withdraws the step of a transaction, with its publishes and its request.
+    let BatchContent::Publishes(entry) = &batch.content else {
         return 0;
     };
     EntryReader::new(&EntryBuf::shared(entry.clone())).map_or(0, |reader| {
@@ -33,7 +35,10 @@ impl Holdings {
     pub(super) fn of<'a>(sessions: impl Iterator<Item = &'a SessionState>) -> Holdings {
         let mut totals = Holdings::default();
         for inner in sessions {
-            totals.requests += inner.requests.len();
+            let requests = inner.requests.values();
+            totals.requests += (requests
+                .filter(|pending| !matches!(pending.msg, ToLeader::Outcome { .. })))
+            .count();
             totals.publishes += inner.uncommitted.iter().map(count_publishes).sum::<usize>();
             for consumer in inner.consumers.iter().flatten() {
                 totals.consumers += 1;

@@ -85,11 +85,8 @@ fn queues_of(entry: &Bytes) -> Vec<QueueId> {
 
 /// The queues that a batch publishes to, annotates or settles.
 pub(super) fn queues_of_batch(batch: &Batch) -> Vec<QueueId> {
-    let mut queues = match &batch.content {
-        BatchContent::Empty => Vec::new(),
-        BatchContent::Publishes(entry) => queues_of(entry),
-        BatchContent::Annotations(added) => vec![added.queue],
-    };
+    let mut queues = batch.content.publishes().map_or(Vec::new(), queues_of);
+    queues.extend(batch.content.only_queue());
     queues.extend(batch.settles.iter().map(|settle| settle.queue));
     queues
 }

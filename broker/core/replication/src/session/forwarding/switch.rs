@@ -187,6 +187,9 @@ impl Session {
         if groups.iter().all(|group| *group == self.group) {
             return;
         }
+        if matches!(batch.content, BatchContent::Step(_)) && batch.content.only_queue().is_none() {
+            return inner.withdraw_step(batch);
+        }
         let new = || {
             Split::new(
                 self,
@@ -210,8 +213,8 @@ impl Session {
             let content = match &content {
                 BatchContent::Publishes(entry) => select_queues(entry, is_here)
                     .map_or(BatchContent::Empty, BatchContent::Publishes),
-                BatchContent::Annotations(added) if is_here(added.queue) => content.clone(),
-                BatchContent::Annotations(_) | BatchContent::Empty => BatchContent::Empty,
+                _ if content.only_queue().is_some_and(is_here) => content.clone(),
+                _ => BatchContent::Empty,
             };
             let settles = settles
                 .extract_if(.., |settle| is_here(settle.queue))

@@ -90,6 +90,7 @@ impl EntryBuilder {
             buf,
             slots,
             keys,
+            is_committed: false,
             index: FxHashMap::default(),
             ops,
             durable: true,

@@ -1,4 +1,4 @@
-//! Changes to an entry whose queues move to another group.
+//! Divides an entry whose queues are in several groups: after a move, and for a transaction.
 
 use super::EntryBuilder;
 use crate::QueueId;
@@ -9,9 +9,18 @@ impl EntryBuilder {
         self.buf[1] |= COPIES;
     }
 
+    /// The messages of a finished entry that are for the queues which `keeps` accepts. Returns
+    /// `None` if it has no such queue, or is no entry of publishes.
+    pub fn part_of(entry: &[u8], keeps: impl Fn(QueueId) -> bool) -> Option<EntryBuilder> {
+        let mut part = EntryBuilder::reopen(entry.to_vec()).ok()?;
+        part.retain_queues(keeps, false);
+        (!part.slots.is_empty()).then_some(part)
+    }
+
     /// Removes all other queues from an entry that was just reopened. Their slots in the messages
-    /// become those of duplicates, which are confirmed and not stored.
-    pub(crate) fn retain_queues(&mut self, keeps: impl Fn(QueueId) -> bool) {
+    /// become those of duplicates, which are confirmed and not stored. With `keeps_indexes`, a
+    /// message stays even if it has no queue left.
+    pub(crate) fn retain_queues(&mut self, keeps: impl Fn(QueueId) -> bool, keeps_indexes: bool) {
         let (mut numbers, mut kept) = (Vec::new(), 0);
         self.slots.retain(|slot| {
             let stays = keeps(slot.queue);
@@ -34,7 +43,7 @@ impl EntryBuilder {
                 } else {
                     OP_HEADER
                 };
-            let mut stays = is_message;
+            let mut stays = is_message && keeps_indexes;
             for place in (first..).step_by(2).take(slots.into()) {
                 let slot = u16_at(&self.buf, place).and_then(renumber);
                 stays |= slot.is_some();

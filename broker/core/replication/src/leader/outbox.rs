@@ -1,0 +1,179 @@
+//! The work that transactions leave to a leader's node: the items of the group's outbox, and the
+//! holds whose client's node has gone.
+//!
+//! The node takes the items in the order of their positions, and reports each when all its groups
+//! have committed it. Each era hands out all items that the replica still has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use leveret_cluster::GroupId;
+use leveret_queue::transaction::{OutboxItem, OutboxPosition, Record, TransactionId};
+use leveret_queue::{QueueId, Replica};
+use rustc_hash::FxHashMap;
+
+use super::ReplicatedGroup;
+use super::state::LeaderState;
+use super::transactions::Inquiry;
+use crate::protocol::{FromLeader, SessionId};
+
+/// A committed transaction's work for other groups.
+#[derive(Clone, Debug)]
+pub struct PendingItem {
+    /// Its place in the outbox.
+    pub position: OutboxPosition,
+    /// The transaction.
+    pub id: TransactionId,
+    /// The work.
+    pub item: Arc<OutboxItem>,
+}
+
+/// A hold whose outcome only its home can tell, because the client's node has gone.
+#[derive(Clone, Copy, Debug)]
+pub struct OrphanedHold {
+    /// The queue with the hold.
+    pub queue: QueueId,
+    /// The transaction.
+    pub id: TransactionId,
+    /// The transaction's home.
+    pub home: GroupId,
+}
+
+/// The result of [`ReplicatedGroup::take_transaction_work`].
+#[derive(Debug, Default)]
+pub struct TransactionWork {
+    /// The next items, in order.
+    pub items: Vec<PendingItem>,
+    /// A further item names a queue that this node's metadata lack. The node must ask again.
+    pub awaits_metadata: bool,
+    /// The holds that the node must resolve.
+    pub orphans: Vec<OrphanedHold>,
+}
+
+/// One era's view of the outbox.
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// The applied items that are not forwarded yet, by the numbers of their positions.
+    items: BTreeMap<u64, PendingItem>,
+    bytes: usize,
+    /// The requests that wait for each of these items.
+    waiters: FxHashMap<TransactionId, Vec<Inquiry>>,
+    /// The number of the last position that `items` has had, and of the last that the node has taken.
+    listed: u64,
+    taken: u64,
+    /// The holds must be searched for orphans.
+    may_have_orphans: bool,
+    /// The orphans that the node has taken.
+    orphans: BTreeSet<(QueueId, TransactionId)>,
+}
+
+impl Outbox {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds the replica's new items, and returns whether there are any.
+    #[inline]
+    pub fn follow(&mut self, replica: &Replica) -> bool {
+        let stored = replica.transactions();
+        if stored.latest().number <= self.listed {
+            return false;
+        }
+        for (position, id, item) in stored.items_after(self.listed) {
+            self.bytes += item.entry.len();
+            self.waiters.entry(id).or_default();
+            let item = Arc::clone(item);
+            self.items
+                .insert(position.number, PendingItem { position, id, item });
+        }
+        self.listed = stored.latest().number;
+        !self.items.is_empty()
+    }
+
+    /// Makes a request wait for its transaction's item. Returns `false` if there is none.
+    pub fn add_waiter(&mut self, inquiry: Inquiry) -> bool {
+        let waiters = self.waiters.get_mut(&inquiry.id);
+        waiters.map(|waiters| waiters.push(inquiry)).is_some()
+    }
+
+    /// Whether the items up to position `latest` are forwarded, except those for `unavailable` groups.
+    pub fn is_drained(&self, latest: u64, unavailable: &[GroupId]) -> bool {
+        let is_delayed = |pending: &PendingItem| {
+            (pending.item.groups.iter()).any(|group| unavailable.contains(group))
+        };
+        latest <= self.listed && self.items.values().all(is_delayed)
+    }
+}
+
+impl ReplicatedGroup {
+    /// Has the node look for holds whose sessions are gone.
+    pub(super) fn review_holds(&self, leading: &mut LeaderState) {
+        if leading.machine.open_holds().next().is_some() {
+            leading.transactions.outbox.may_have_orphans = true;
+            self.host.transactions_changed(self.id);
+        }
+    }
+
+    /// Takes the work that has come up since the last call. There is none unless this node leads.
+    pub fn take_transaction_work(&self) -> TransactionWork {
+        let mut work = TransactionWork::default();
+        let mut state = self.state.lock();
+        let Some(leading) = state.leading.as_deref_mut() else {
+            return work;
+        };
+        let outbox = &mut leading.transactions.outbox;
+        let known = self.metadata.load(Ordering::SeqCst);
+        for (number, pending) in outbox.items.range(outbox.taken + 1..) {
+            let targets = pending.item.targets();
+            if (targets.iter().chain(&pending.item.holds)).any(|queue| *queue > known) {
+                work.awaits_metadata = true;
+                break;
+            }
+            outbox.taken = *number;
+            work.items.push(pending.clone());
+        }
+        // A session has time to reattach until the deliveries resume.
+        if !leading.machine.is_armed() && std::mem::take(&mut outbox.may_have_orphans) {
+            let orphans = (leading.machine.open_holds())
+                .filter(|(_, id, _)| !leading.peers.contains_key(&id.session));
+            let taken = std::mem::take(&mut outbox.orphans);
+            for (queue, id, home) in orphans {
+                outbox.orphans.insert((queue, id));
+                if !taken.contains(&(queue, id)) {
+                    work.orphans.push(OrphanedHold { queue, id, home });
+                }
+            }
+        }
+        work
+    }
+
+    /// Removes an item that all its groups have committed, and answers the requests for it.
+    pub fn item_forwarded(&self, position: OutboxPosition, now_ms: u64) {
+        let mut guard = self.state.lock();
+        let serving = guard.leading.as_deref_mut();
+        // After a frozen leader, the next one forwards the item again.
+        let Some(leading) = serving.filter(|leading| !leading.is_frozen) else {
+            return;
+        };
+        let outbox = &mut leading.transactions.outbox;
+        let number = position.number;
+        if (outbox.items.get(&number)).is_some_and(|pending| pending.position == position)
+            && let Some(pending) = outbox.items.remove(&number)
+        {
+            outbox.bytes -= pending.item.entry.len();
+            for Inquiry {
+                session, request, ..
+            } in outbox.waiters.remove(&pending.id).unwrap_or_default()
+            {
+                let outcome = Ok(());
+                self.send(leading, session, FromLeader::Outcome { request, outcome });
+            }
+            let mut records = Vec::new();
+            Record::Forwarded { number }.encode(&mut records);
+            leading.batch.records(SessionId::LEADER, 0, records);
+            leading.propose_soon(now_ms);
+        }
+        self.unlock_and_flush(guard, now_ms);
+    }
+}

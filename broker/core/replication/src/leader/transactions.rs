@@ -1,0 +1,274 @@
+//! A leader's part in transactions: it runs their steps, and reports their outcomes.
+//!
+//! A step's records follow its entry in the log, so both apply or neither does. `outbox` has the
+//! work that a commit leaves for other groups. `docs/internals/transactions.md` has the design.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_queue::transaction::{
+    Failure, Fences, OutboxItem, OutboxPosition, Record, TransactionId,
+};
+use leveret_queue::{EntryBuilder, QueueId, Replica};
+
+use super::ReplicatedGroup;
+use super::outbox::Outbox;
+use super::state::LeaderState;
+use crate::protocol::{FromLeader, SessionId, Settlement, StepAction, TransactionStep};
+
+/// How long a backup's pause lasts unless the backup renews or ends it, in milliseconds.
+pub const PAUSE_MS: u64 = 10_000;
+/// The size of an outbox from which a commit waits if one of its groups lacks a majority.
+const DELAYED_BYTES_MAX: usize = 64 << 20;
+/// The size from which every commit for other groups waits. A snapshot has the whole outbox.
+const OUTBOX_BYTES_MAX: usize = 512 << 20;
+
+/// A session's request for the outcome of a step.
+#[derive(Clone, Copy)]
+pub(super) struct Inquiry {
+    pub session: SessionId,
+    pub request: u64,
+    pub batch: u64,
+    pub id: TransactionId,
+}
+
+/// One era's state. It includes the steps that are admitted and not applied yet.
+pub(super) struct LeaderTransactions {
+    latest: OutboxPosition,
+    fences: Fences,
+    /// The end of each pause.
+    pauses: BTreeMap<TransactionId, u64>,
+    /// The requests whose batches are not applied yet.
+    inquiries: Vec<Inquiry>,
+    pub outbox: Outbox,
+}
+
+impl LeaderTransactions {
+    pub fn new(replica: &Replica, now_ms: u64) -> LeaderTransactions {
+        let stored = replica.transactions();
+        LeaderTransactions {
+            latest: stored.latest(),
+            fences: stored.fences().clone(),
+            pauses: stored.pauses().map(|id| (id, now_ms + PAUSE_MS)).collect(),
+            inquiries: Vec::new(),
+            outbox: Outbox::default(),
+        }
+    }
+
+    /// Drops the requests of a session.
+    pub fn forget(&mut self, session: SessionId) {
+        self.inquiries.retain(|inquiry| inquiry.session != session);
+    }
+
+    /// The position of the next item. It follows the clock, so that it still rises if the group's
+    /// replicas are older copies.
+    fn next_position(&mut self, now_ms: u64) -> OutboxPosition {
+        if self.latest.outbox == 0 {
+            self.latest.outbox = leveret_host::random::fast() | 1;
+        }
+        self.latest.number = (self.latest.number + 1).max(now_ms << 16);
+        self.latest
+    }
+
+    /// Whether a commit must wait. Pauses that have run out end here.
+    fn is_busy(
+        &mut self,
+        outgoing: Option<&OutboxItem>,
+        is_delayed: bool,
+        now_ms: u64,
+        records: &mut Vec<u8>,
+    ) -> bool {
+        for (id, _) in self.pauses.extract_if(.., |_, end_ms| *end_ms <= now_ms) {
+            Record::Resumed(id).encode(records);
+        }
+        let bytes_max = if is_delayed {
+            DELAYED_BYTES_MAX
+        } else {
+            OUTBOX_BYTES_MAX
+        };
+        !self.pauses.is_empty() || outgoing.is_some() && self.outbox.bytes() >= bytes_max
+    }
+}
+
+impl ReplicatedGroup {
+    /// Runs a step, and returns its encoded records. `entry` has the step's publishes, and is left
+    /// with those that the group must store.
+    pub(super) fn run_step(
+        &self,
+        leading: &mut LeaderState,
+        (session, batch): (SessionId, u64),
+        (step, settles): (TransactionStep, &[Settlement]),
+        entry: &mut EntryBuilder,
+        now_ms: u64,
+    ) -> Vec<u8> {
+        let oldest_open = step.oldest_open;
+        let mut records = Vec::new();
+        let step = (step, settles);
+        if let Err(failure) = self.try_step(leading, session, step, entry, &mut records, now_ms) {
+            let failed = Record::Failed {
+                session,
+                batch,
+                oldest_open,
+                failure,
+            };
+            failed.encode(&mut records);
+        }
+        if !entry.is_committed {
+            *entry = EntryBuilder::with_capacity(0);
+        }
+        records
+    }
+
+    fn try_step(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        (step, settles): (TransactionStep, &[Settlement]),
+        entry: &mut EntryBuilder,
+        records: &mut Vec<u8>,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
+        let id = step.id;
+        let transactions = &mut leading.transactions;
+        match step.action {
+            StepAction::Prepare { home, .. } => {
+                let held = self.prepare(leading, session, (id, home), entry, settles, now_ms)?;
+                leading.log_holds(id, &held, records);
+            }
+            StepAction::Commit {
+                outgoing,
+                is_delayed,
+                ..
+            } => {
+                let has_holds = outgoing.as_ref().is_some_and(|item| !item.holds.is_empty());
+                if has_holds && transactions.fences.contains(id) {
+                    leveret_host::reached("a fenced transaction fails");
+                    return Err(Failure::Fenced);
+                }
+                if transactions.is_busy(outgoing.as_ref(), is_delayed, now_ms, records) {
+                    return Err(Failure::Busy);
+                }
+                let held = self.prepare(leading, session, (id, self.id), entry, settles, now_ms)?;
+                for queue in &held {
+                    leading.machine.commit_hold(*queue, id);
+                }
+                leading.log_holds(id, &held, records);
+                entry.is_committed = true;
+                if let Some(item) = outgoing.map(Arc::new) {
+                    let position = leading.transactions.next_position(now_ms);
+                    Record::Outgoing { position, id, item }.encode(records);
+                }
+            }
+            StepAction::Decide {
+                queue,
+                is_committed,
+            } => {
+                let machine = &mut leading.machine;
+                if !is_committed {
+                    machine.abort_hold(queue, id, now_ms, &*self.store, &mut leading.effects);
+                } else if machine.commit_hold(queue, id) {
+                    Record::Decided { id, queue }.encode(records);
+                }
+            }
+            StepAction::Fence => {
+                transactions.fences.add(id);
+                Record::Fenced(id).encode(records);
+            }
+            StepAction::Pause { unavailable } => {
+                transactions.pauses.insert(id, now_ms + PAUSE_MS);
+                Record::Paused(id).encode(records);
+                let latest = transactions.latest.number;
+                if !transactions.outbox.is_drained(latest, &unavailable) {
+                    return Err(Failure::Busy);
+                }
+            }
+            StepAction::Resume => {
+                transactions.pauses.remove(&id);
+                Record::Resumed(id).encode(records);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no queue refuses `entry`, and holds the settles. Returns the queues with a hold.
+    fn prepare(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        (id, home): (TransactionId, u32),
+        entry: &mut EntryBuilder,
+        settles: &[Settlement],
+        now_ms: u64,
+    ) -> Result<Vec<QueueId>, Failure> {
+        let store = &*self.store;
+        if (leading.machine).refuses(entry, now_ms, store, &mut leading.effects) {
+            leveret_host::reached("a queue refuses a transaction");
+            return Err(Failure::Refused);
+        }
+        let is_complete = settles.iter().all(|settle| {
+            let holder = settle
+                .consumer
+                .and_then(|key| leading.consumer(session, key));
+            leading.machine.hold(
+                (settle.queue, id, home),
+                holder.map(|(_, slot)| slot),
+                (settle.how, &settle.ranges),
+                now_ms,
+                store,
+                &mut leading.effects,
+            )
+        });
+        let mut queues = Vec::from_iter(settles.iter().map(|settle| settle.queue));
+        queues.sort_unstable();
+        queues.dedup();
+        if is_complete {
+            return Ok(queues);
+        }
+        leveret_host::reached("a transaction has lost a delivery");
+        for queue in queues {
+            (leading.machine).abort_hold(queue, id, now_ms, store, &mut leading.effects);
+        }
+        Err(Failure::LostDelivery)
+    }
+
+    /// Answers a request for an outcome, now or once its batch is applied.
+    pub(super) fn inquire(&self, leading: &mut LeaderState, replica: &Replica, inquiry: Inquiry) {
+        let Inquiry { session, batch, .. } = inquiry;
+        if batch > replica.last_number(session) {
+            return leading.transactions.inquiries.push(inquiry);
+        }
+        let peer = leading.peers.get(&session);
+        let outcome = if peer.is_some_and(|peer| batch <= peer.lost_up_to) {
+            Err(Failure::Unknown)
+        } else {
+            replica.transactions().outcome(session, batch)
+        };
+        if outcome.is_err() || !leading.transactions.outbox.add_waiter(inquiry) {
+            let request = inquiry.request;
+            self.send(leading, session, FromLeader::Outcome { request, outcome });
+        }
+    }
+
+    /// Continues the transactions after an entry is applied.
+    #[inline]
+    pub(super) fn follow_transactions(&self, leading: &mut LeaderState, replica: &Replica) {
+        if leading.transactions.outbox.follow(replica) {
+            self.host.transactions_changed(self.id);
+        }
+        if !leading.transactions.inquiries.is_empty() {
+            for inquiry in std::mem::take(&mut leading.transactions.inquiries) {
+                self.inquire(leading, replica, inquiry);
+            }
+        }
+    }
+}
+
+impl LeaderState {
+    fn log_holds(&self, id: TransactionId, queues: &[QueueId], records: &mut Vec<u8>) {
+        for &queue in queues {
+            if let Some(settles) = self.machine.held_settles(queue, id) {
+                Record::Held { id, queue, settles }.encode(records);
+            }
+        }
+    }
+}
