@@ -20,7 +20,7 @@ from harness.paths import TARGET  # noqa: E402
 
 from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, LEVERET, ONE_WORKER, WITH_TLS, Broker, Variant  # noqa: E402
 from bench.figures.probes import Probe, Trial, dead_letters, timed  # noqa: E402
-from bench.figures.sections import ACKED, CPU, DURABLE, QUORUM, Figure, rate  # noqa: E402
+from bench.figures.sections import ACKED, COMMITS, CPU, DURABLE, QUORUM, Figure, rate, transactions  # noqa: E402
 
 RATE, CALLS = rate("rate_per_s"), rate("rate_per_s", "calls/s")
 LOADS: dict[str, tuple[Probe, Figure]] = {
@@ -34,6 +34,10 @@ LOADS: dict[str, tuple[Probe, Figure]] = {
     "durable, 1 KiB": (timed(f"run --size 1024 {DURABLE} --confirm-window 1000", 1.25), RATE),
     "durable, 1 MiB": (timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 1.25), RATE),
     "dead letters, 1 KiB": (dead_letters(300_000), RATE),
+    "1 worker, one group": (transactions(1, targets=0), COMMITS),
+    "32 workers, one group": (transactions(32, targets=0), COMMITS),
+    "1 worker, three groups": (transactions(1), COMMITS),
+    "32 workers, three groups": (transactions(32), COMMITS),
     "32 durable callers": (timed(f"rpc --callers 32 --servers 4 {QUORUM}", 1.25), CALLS),
     "200 durable callers": (timed(f"rpc --callers 200 --servers 4 {QUORUM}", 1.25), CALLS),
     "cost of durable, 1 KiB": (timed(f"run --size 1024 {DURABLE} --confirm-window 1000", 1.25), CPU),

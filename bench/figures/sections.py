@@ -116,6 +116,14 @@ def calls(durability: str, flags: str = "", mixed_headline: str = "") -> tuple[L
     )
 
 
+def transactions(workers: int, targets: int = 2) -> Probe:
+    """The replica count gives each queue of a cluster a group of its own."""
+    queues = f"{QUORUM} --queue-arg x-quorum-initial-group-size=3"
+    return command(f"transactions --workers {workers} --targets {targets} {queues} --messages {{count}} --time {{seconds}}", 100_000)
+
+
+COMMITS = rate("per_s", "commits/s")
+TRANSACTIONS = [Load(title, transactions(workers), [COMMITS, CPU], 3) for title, workers in (("1 worker", 1), ("32 workers", 32))]
 ONE_CALLER, MANY_CALLERS, SPARSE_CALLS, MIXED_CALLS = calls("non-durable")
 ONE_DURABLE_CALLER, MANY_DURABLE_CALLERS, SPARSE_DURABLE_CALLS, MIXED_DURABLE_CALLS = calls(
     "durable", QUORUM, "three nodes, p99 of calls beside a bulk load, ms"
@@ -315,6 +323,7 @@ SECTIONS = {
     # latency.py measures this section.
     "latency": Section(1, RABBITMQ, []),
     "mirrored": Section(3, MIRRORED, MIRRORED_QUEUES),
+    "transactions": Section(3, RABBITMQ, TRANSACTIONS),
     "backlogs": Section(1, RABBITMQ, BACKLOGS),
     "protocols": Section(1, RABBITMQ, PROTOCOLS, plugin="mqtt"),
     "streams": Section(1, RABBITMQ, [*STREAMS, *STREAM_LENGTHS], plugin="stream"),

@@ -85,7 +85,9 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "run" | "rpc" | "idle" | "backlog" | "churn" | "soak" | "fleet" => {
             stop::listen(Second::Exits)?
         }
-        "amqp10" | "mqtt" | "mqtt-sessions" | "stream" => stop::listen(Second::Exits)?,
+        "amqp10" | "mqtt" | "mqtt-sessions" | "stream" | "transactions" => {
+            stop::listen(Second::Exits)?
+        }
         // Brokers that it has started are not left behind.
         "compare" | "latency" => stop::listen(Second::Hurries)?,
         _ => {}
@@ -104,6 +106,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "limit" => compare::limit(flags),
         "relay" => relay::relay(flags),
         "churn" => scenario::churn(flags),
+        "transactions" => scenario::transactions(flags),
         "fleet" => fleet::fleet(flags),
         "soak" => soak::soak(flags),
         "--version" | "version" => {

@@ -52,6 +52,13 @@ def test_load_over_tls_is_clean(binary, tls, tmp_path, load):
     assert totals["received"] == totals["sent"] > 0
 
 
+@pytest.mark.parametrize("targets", [0, 2])
+def test_transactions_end_with_their_jobs_and_are_clean(binary, tls, targets):
+    uri, trust, identity = tls
+    done = generate(binary, f"transactions --workers 3 --targets {targets} --messages 50 --time 90 --durable --uri {uri}?{trust}&{identity}")
+    assert done.returncode == 0 and "CLEAN: 50 commits" in done.stdout, done
+
+
 def test_compare_takes_a_tls_address(binary, tls, tmp_path):
     uri, _, identity = tls
     (tmp_path / "loads").write_text("small | run --messages 100\n")

@@ -312,6 +312,22 @@ impl Client {
         .map(drop)
     }
 
+    /// The frames that the next call sends before its method.
+    pub fn output(&mut self) -> &mut Vec<u8> {
+        &mut self.out
+    }
+
+    /// Waits for a delivery, and returns its tag. Its content is dropped.
+    pub fn next_delivery(&mut self) -> Result<u64> {
+        self.inbox.splice(..self.parsed, self.early.drain(..));
+        self.parsed = 0;
+        let deliver = self.wait(id::BASIC_DELIVER)?;
+        self.early.clear();
+        let mut deliver = Cursor::new(&deliver);
+        deliver.short()?;
+        Ok(deliver.u64()?)
+    }
+
     /// Closes the connection in good order.
     pub fn close(mut self) -> Result<()> {
         self.call(0, id::CONNECTION_CLOSE, id::CONNECTION_CLOSE_OK, |m| {

@@ -50,6 +50,10 @@ pub mod id {
     pub const BASIC_NACK: u32 = of(60, 120);
     pub const CONFIRM_SELECT: u32 = of(85, 10);
     pub const CONFIRM_SELECT_OK: u32 = of(85, 11);
+    pub const TX_SELECT: u32 = of(90, 10);
+    pub const TX_SELECT_OK: u32 = of(90, 11);
+    pub const TX_COMMIT: u32 = of(90, 20);
+    pub const TX_COMMIT_OK: u32 = of(90, 21);
 }
 
 /// The identifier at the start of a method frame's payload.
