@@ -467,8 +467,13 @@ impl Consumer<'_> {
         match self.connection.call(TxCommit {}).await {
             Err(error) if error.is(ReplyCode::PreconditionFailed) => {
                 let is_worker = self.queue.outlet == Some(Outlet::Worker);
-                if !(is_worker && self.cx.topology().queues[self.id + 1].may_refuse()) {
-                    return Err(self.connection.failed(Closed::Lost(error.to_string())));
+                let may_be_full = is_worker && self.cx.topology().queues[self.id + 1].may_refuse();
+                if !may_be_full && !self.queue.may(|it| it.timeout.is_some()) {
+                    self.connection.failed(Closed::Lost(error.to_string()));
+                }
+                // A STOMP client cannot tell a refusal from the end of its connection.
+                if self.connection.is_translated() {
+                    return Err(Closed::Lost(error.to_string()));
                 }
                 self.cx.world.reached(REFUSED_COMMIT);
                 for &index in settled {

@@ -106,6 +106,7 @@ features! {
     Streams = "streams",
     TightRules = "limits and TTLs that one burst exceeds",
     Transactions = "transactions",
+    Transfers = "transfers between accounts",
     TransientMessages = "transient messages",
     Ttl = "queue TTL",
     Workers = "transactional workers",

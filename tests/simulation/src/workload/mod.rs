@@ -30,6 +30,7 @@ pub(crate) mod rules;
 mod stomp;
 mod stream_protocol;
 pub(crate) mod topology;
+mod transfers;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +79,7 @@ pub(crate) struct Workload {
     backlogs: Option<Backlogs>,
     mqtt: mqtt::Mqtt,
     device: Device,
+    transfers: transfers::Transfers,
     stream_clients: stream_protocol::StreamClients,
     /// The queues that must be gone at the end, each with the storage that its deletion relies on.
     temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
@@ -126,6 +128,7 @@ impl Workload {
             history: RefCell::default(),
             metadata: Rc::default(),
             mqtt: Default::default(),
+            transfers: Default::default(),
             stream_clients: Default::default(),
             device: Device::new(has_mqtt_settings),
             temporary_queues: RefCell::default(),
@@ -190,6 +193,9 @@ impl Workload {
         {
             world.fail("a route cannot be declared", format!("the device: {error}"));
         }
+        if let Err(error) = self.transfers.prepare(&cx).await {
+            world.fail("a route cannot be declared", format!("an account: {error}"));
+        }
     }
 
     /// Runs the clients until the faults end.
@@ -228,6 +234,7 @@ impl Workload {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));
         }
         clients.push(world.spawn(Device::run(cx.clone())));
+        clients.push(world.spawn(transfers::Transfers::run(cx.clone())));
         // These clients cannot learn that their sessions are short.
         if !self.device.has_changing_settings() && cx.uses(Feature::Mqtt, 2) {
             clients.push(world.spawn(mqtt::Mqtt::run(cx.clone())));

@@ -43,6 +43,7 @@ pub(super) async fn verify(cx: &Context) {
     join_all(pairs.map(|(node, route)| await_confirm(cx, node, route))).await;
     await_messages(cx).await;
     cx.workload.metadata.verify(cx).await;
+    cx.workload.transfers.verify(cx).await;
     cx.workload.mqtt.verify(cx).await;
     cx.workload.device.verify(cx).await;
     super::stream_protocol::verify(cx).await;
