@@ -132,14 +132,10 @@ def test_requeue_frees_the_slot_and_late_settlements_leave_the_redelivery(node, 
     worker.wait(lambda: len(rescuer) == 2)
     method, properties, body = rescuer[1]
     assert (body, method.redelivered, properties.headers["x-delivery-count"]) == (b"a", True, 1)
-    for is_transactional in False, True:
-        if is_transactional:
-            channel.tx_select()
-        for flag in False, True:
-            channel.basic_ack(1, multiple=flag)
-            channel.basic_nack(1, multiple=flag, requeue=False)
-            channel.basic_reject(1, requeue=flag)
-    channel.tx_commit()
+    for flag in False, True:
+        channel.basic_ack(1, multiple=flag)
+        channel.basic_nack(1, multiple=flag, requeue=False)
+        channel.basic_reject(1, requeue=flag)
     worker.put(queue, b"c")
     worker.wait(lambda: len(slow) > 1)
     assert (slow[1][2], len(rescuer), worker.cancelled) == (b"c", 2, [])
@@ -154,14 +150,51 @@ def test_late_multiple_ack_of_a_get_covers_only_earlier_deliveries(worker):
     late = [channel.basic_get(it)[0].delivery_tag for it in (hurried, patient, hurried, patient)][::2]
     worker.await_counts(hurried, 2)
     channel.basic_ack(late[0], multiple=True)
-    channel.tx_select()
     channel.basic_ack(late[1], multiple=True)
-    channel.tx_commit()
     channel.basic_ack(99)
     with pytest.raises(ChannelClosedByBroker, match="unknown delivery tag 99"):
-        channel.tx_commit()
+        channel.basic_qos()
     worker.await_counts(patient, 1)
     worker.await_counts(hurried, 2)
+
+
+@pytest.mark.parametrize("settle", ["ack", "reject", "later ack with multiple"])
+def test_commit_that_settles_a_late_delivery_fails_and_changes_nothing(worker, settle):
+    jobs, patient, results = worker.queue(b"job", consumer_timeout=1, consumer_timeout_action="requeue"), worker.queue(b"p"), worker.queue()
+    channel = worker.channel
+    channel.tx_select()
+    late, kept = (channel.basic_get(queue)[0].delivery_tag for queue in (jobs, patient))
+    worker.await_counts(jobs, 1)
+    channel.basic_publish("", results, b"result")
+    if settle == "ack":
+        channel.basic_ack(late)
+    elif settle == "reject":
+        channel.basic_reject(late, requeue=False)
+    channel.basic_ack(kept, multiple="multiple" in settle)
+    with pytest.raises(ChannelClosedByBroker, match="transaction rolled back: it settles a delivery that was requeued"):
+        channel.tx_commit()
+    worker.await_counts(patient, 1)
+    worker.await_counts(jobs, 1)
+    worker.await_counts(results, 0)
+
+
+@pytest.mark.parametrize("acked", [1, 2], ids=["the late message", "a later message"])
+def test_stomp_commit_that_covers_a_late_delivery_fails(node, worker, acked):
+    jobs, results = worker.queue(b"a", b"b"), worker.queue()
+    with Stomp(node).wire as wire:
+        frames = [wire.call("SUBSCRIBE", id="s", destination=f"/amq/queue/{jobs}", ack="client").receive(), wire.receive()]
+        expire(node, jobs, "requeue")
+        worker.await_counts(jobs, 2, 1)
+        set_policy(node, jobs, consumer_timeout=3_600_000)
+        # After this response, the subscription gets messages again.
+        wire.call("ACK", id=frames[0].headers["ack"])
+        frames.append(wire.receive())
+        wire.call("BEGIN", transaction="t").call("ACK", id=frames[acked].headers["ack"], transaction="t")
+        wire.send("SEND", b"result", destination=f"/amq/queue/{results}", transaction="t")
+        with pytest.raises(StompError, match="transaction rolled back"):
+            wire.call("COMMIT", transaction="t")
+    worker.await_counts(jobs, 2)
+    worker.await_counts(results, 0)
 
 
 def test_rolled_back_ack_times_out(node, worker):

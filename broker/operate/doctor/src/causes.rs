@@ -213,6 +213,7 @@ impl<'a> Search<'a> {
             }
             NoMajority if self.facts.nodes.len() == 2 => only_absent(),
             QueuesUnavailable => only_absent(),
+            TransactionsWaiting => [Some(Suspect::Any(QueuesUnavailable)), None],
             SlowNode => [on_node(SlowDisk), None],
             ReplicaLagging => [on_node(SlowDisk), on_node(SlowNode)],
             PublishersThrottled => [Some(Suspect::Any(SlowDisk)), None],

@@ -40,6 +40,8 @@ pub(crate) struct Subscription {
     pub has_ended: bool,
     /// Lower delivery tags belong to an earlier subscription with the same id.
     pub first_tag: u64,
+    /// The highest tag that the broker has requeued, until an ACK or NACK covers it.
+    last_late: Option<u64>,
     pub unacked: BTreeSet<u64>,
 }
 
@@ -179,6 +181,7 @@ impl Writer {
     pub fn forget(&mut self, tags: &[u64]) {
         self.subscriptions.retain(|_, it| {
             if tags.first().is_some_and(|tag| it.unacked.contains(tag)) {
+                it.last_late = it.last_late.max(tags.last().copied());
                 it.unacked.retain(|tag| tags.binary_search(tag).is_err());
             }
             !(it.has_ended && it.unacked.is_empty())
@@ -217,7 +220,10 @@ impl Writer {
         } else {
             last
         };
-        let taken: Vec<u64> = unacked.range(first..=last).copied().collect();
+        // The channel ignores a late tag, except that it fails a transaction.
+        let covers_earlier = subscription.mode == AckMode::Cumulative;
+        let late = (subscription.last_late).take_if(|late| covers_earlier && *late <= last);
+        let taken = Vec::from_iter(late.iter().chain(unacked.range(first..=last)).copied());
         for number in &taken {
             unacked.remove(number);
         }

@@ -143,7 +143,8 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
         content,
     };
     samples! {
-        later StreamQuery { .. } | Deactivated { .. } | Replayed { .. }
+        later StreamQuery { .. } | Deactivated { .. } | Replayed { .. } | Outcome { .. }
+            | Batch { content: BatchContent::Step(_), .. }
             | Report { event: Lost { .. } | LostSettled { .. }, .. },
         reattach: Reattach { .. } => Reattach { next: 3, last: 5, asked: 2, claims: vec![claim] },
         unawaited: Batch { mode: Unawaited, .. } => batch(acks(), Unawaited, BatchContent::Empty),
@@ -196,7 +197,7 @@ pub(crate) fn from_leader_samples() -> Vec<(&'static str, FromLeader)> {
     };
     let refused = vec![refused(3, false), refused(4, true)];
     samples! {
-        later StreamAnswer { .. } | Membership { .. },
+        later StreamAnswer { .. } | Membership { .. } | Outcome { .. },
         committed: Committed { .. } => Committed { first: 3, last: 4, refused },
         renumbered: Renumbered { .. }
             => Renumbered { key, numbers: vec![None, NonZeroU64::new(1)] },
@@ -328,6 +329,72 @@ fn stream_messages_decode_as_they_were_encoded() {
         },
         FromLeader::Membership { key, membership },
     ] {
+        let mut out = Vec::new();
+        msg.encode(&mut out);
+        assert_eq!(FromLeader::decode(&Bytes::from(out)), Ok(msg));
+    }
+}
+
+#[test]
+fn transaction_messages_decode_as_they_were_encoded() {
+    use leveret_queue::transaction::{Failure, OutboxItem, TransactionId};
+    let session = SessionId { node: 1, boot: 2 };
+    let id = TransactionId { session, number: 3 };
+    let entry = Bytes::from_static(b"entry");
+    let item = OutboxItem {
+        entry: Bytes::from_static(b"others"),
+        holds: vec![9],
+        groups: vec![257, 512],
+    };
+    let actions = [
+        StepAction::Prepare {
+            home: 256,
+            entry: entry.clone(),
+        },
+        StepAction::Commit {
+            entry,
+            outgoing: Some(item),
+            is_delayed: true,
+        },
+        StepAction::Commit {
+            entry: Bytes::new(),
+            outgoing: None,
+            is_delayed: false,
+        },
+        StepAction::Decide {
+            queue: 9,
+            is_committed: true,
+        },
+        StepAction::Fence,
+        StepAction::Pause {
+            unavailable: vec![288],
+        },
+        StepAction::Resume,
+    ];
+    let batches = actions.map(|action| ToLeader::Batch {
+        number: 5,
+        settles: every_cause(),
+        mode: SettleMode::Prompt,
+        content: BatchContent::Step(Box::new(TransactionStep {
+            id,
+            oldest_open: 4,
+            action,
+        })),
+    });
+    let request = 2;
+    let batch = 5;
+    for msg in batches
+        .into_iter()
+        .chain([ToLeader::Outcome { request, batch, id }])
+    {
+        let mut out = Vec::new();
+        let tail = msg
+            .encode(&mut out)
+            .map_or(Vec::new(), |tail| tail.to_vec());
+        assert_eq!(ToLeader::decode(&[out, tail].concat().into()), Ok(msg));
+    }
+    for outcome in [Ok(()), Err(Failure::Refused), Err(Failure::Unknown)] {
+        let msg = FromLeader::Outcome { request, outcome };
         let mut out = Vec::new();
         msg.encode(&mut out);
         assert_eq!(FromLeader::decode(&Bytes::from(out)), Ok(msg));

@@ -282,3 +282,93 @@ impl Record {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: TransactionId = TransactionId {
+        session: SessionId { node: 1, boot: 2 },
+        number: 3,
+    };
+
+    fn words(words: &[u64]) -> Vec<u8> {
+        words.iter().flat_map(|word| word.to_le_bytes()).collect()
+    }
+
+    /// Each kind of record, with its bytes in format version 10.
+    fn stored() -> Vec<(Record, Vec<u8>)> {
+        let id = words(&[1, 2, 3]);
+        let position = OutboxPosition {
+            outbox: 5,
+            number: 6,
+        };
+        let range = SettledRange {
+            number: 0,
+            cause: SettleCause::Failed,
+            first: 7,
+            count: 8,
+        };
+        let held = Record::Held {
+            id: ID,
+            queue: 4,
+            settles: HeldSettles {
+                home: 256,
+                is_committed: true,
+                ranges: vec![(Settle::Requeue, range)],
+            },
+        };
+        let ranges = b"\0\x01\0\0\x01\x01\0\0\0\x02\x01\x07\0\0\0\0\0\0\0\x08\0\0\0";
+        let outgoing = Record::Outgoing {
+            position,
+            id: ID,
+            item: Arc::new(OutboxItem {
+                entry: Bytes::from_static(b"ab"),
+                holds: vec![4],
+                groups: vec![257],
+            }),
+        };
+        let item = b"\x01\0\0\0\x04\0\0\0\0\0\0\0\x01\0\0\0\x01\x01\0\0\x02\0\0\0ab";
+        let failed = Record::Failed {
+            session: ID.session,
+            batch: 9,
+            oldest_open: 8,
+            failure: Failure::Fenced,
+        };
+        let bodies = [
+            (held, [&words(&[1, 2, 3, 4])[..], ranges].concat()),
+            (Record::Decided { id: ID, queue: 4 }, words(&[1, 2, 3, 4])),
+            (outgoing, [&words(&[5, 6, 1, 2, 3])[..], item].concat()),
+            (Record::Forwarded { number: 6 }, words(&[6])),
+            (Record::Numbered(position), words(&[5, 6])),
+            (failed, [words(&[1, 2, 9, 8]), vec![3]].concat()),
+            (Record::Fenced(ID), id.clone()),
+            (Record::Paused(ID), id.clone()),
+            (Record::Resumed(ID), id),
+        ];
+        let tagged = (1..).zip(bodies);
+        (tagged.map(|(tag, (record, body))| (record, [vec![tag], body].concat()))).collect()
+    }
+
+    #[test]
+    fn records_keep_their_stored_bytes() {
+        for (record, bytes) in stored() {
+            let mut encoded = Vec::new();
+            record.encode(&mut encoded);
+            assert_eq!(encoded, bytes, "{record:?}");
+            let decoded = Record::decode(&mut ByteReader::new(&bytes));
+            assert_eq!(decoded.ok().flatten(), Some(record));
+        }
+    }
+
+    #[test]
+    fn truncated_or_unknown_record_is_an_error() {
+        for (record, bytes) in stored() {
+            for end in 1..bytes.len() {
+                let decoded = Record::decode(&mut ByteReader::new(&bytes[..end]));
+                assert!(decoded.is_err(), "{record:?} up to {end}");
+            }
+        }
+        assert!(Record::decode(&mut ByteReader::new(&[10])).is_err());
+    }
+}

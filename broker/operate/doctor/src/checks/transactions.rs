@@ -17,7 +17,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                  and their clients wait for the commit's answer."
             ))
             .fix(
-                "Start the queue's nodes. Deleting the queue deletes these messages with it.",
+                "Start the queue's nodes.",
                 within(
                     queue,
                     "list_queues",

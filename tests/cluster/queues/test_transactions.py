@@ -1,0 +1,267 @@
+"""A transaction takes effect whole or not at all: with full queues, dying nodes, groups without a majority, and backups."""
+
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
+import pytest
+from harness import manual
+from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows
+from harness.management import Api
+from harness.paths import ROOT
+from harness.servers import free_port
+from pika.exceptions import AMQPConnectionError
+from wire import Refused
+
+from test_backup import saved
+from test_dead_letters import channel_of, send
+from test_handing_on import FULL, dead_letters_to, node  # noqa: F401
+from test_nodes import PERSISTENT, connect, until
+from test_older_copy import compiled
+from test_power import opened
+
+pytestmark = pytest.mark.leveret_only
+
+# The node that has each queue's only replica. The last of the four nodes has none, and serves the worker.
+PLACES = {"jobs": 0, "log": 0, "fees": 1, "credits": 2}
+NOTHING = {"jobs": 2, "fees": 1, "log": 0, "credits": 0}
+EVERYTHING = {"jobs": 0, "fees": 0, "log": 1, "credits": 1}
+
+
+def test_refused_transaction_changes_nothing(node):  # noqa: F811
+    channel = channel_of(node)
+    # New queues take the groups in turn, so the source and the open queues share their groups with some of the targets.
+    targets = {f"full{at}": FULL for at in range(4)} | {"dlx": FULL | {"x-overflow": "reject-publish-dlx"}, "seen": {"x-message-deduplication": True}}
+    others = {"rejected": {}, "debits": {}, "audit": {}}
+    for target, arguments in {"source": dead_letters_to("rejected"), **targets, **others}.items():
+        channel.declare(target, durable=True, arguments=arguments)
+    headers = {"x-deduplication-header": "same"}
+    send(channel, "", "seen", [0], headers=headers)
+    send(channel, "", "source", range(3))
+    for target in targets:
+        worker = channel.wire.channel()
+        worker.call("tx.select")
+        first, second, third = (worker.get("source", no_ack=False).delivery_tag for _ in range(3))
+        for queue in ("debits", target, "audit"):
+            worker.publish("", queue, b"result", delivery_mode=2, headers=headers)
+        worker.ack(first)
+        worker.reject(second, requeue=False)
+        worker.nack(third, requeue=False)
+        with pytest.raises(Refused, match="partial tx completion"):
+            worker.call("tx.commit")
+        assert channel.declare("source", passive=True).message_count == 3, target
+    node.kill()
+    node.start()
+    assert channel_of(node).bodies("source") == [b"0 ", b"1 ", b"2 "]
+    assert [channel_of(node).bodies(queue) for queue in others] == [[], [], []]
+    ctl(node, "check_message_accounts")
+
+
+def test_dropped_duplicate_fails_no_commit_and_a_transaction_cannot_overfill_a_queue(node):  # noqa: F811
+    ctl(node, "set_policy", "once", "^once$", '{"deduplication-window": 600000}')
+    worker = channel_of(node).wire.channel()
+    worker.declare("once", durable=True)
+    worker.declare("short", durable=True, arguments=FULL | {"x-max-length": 3})
+    worker.call("tx.select")
+    for body in (b"first", b"second"):
+        worker.publish("", "once", body, message_id="same")
+        worker.publish("", "short", body)
+        worker.call("tx.commit")
+    worker.publish("", "short", b"fits")
+    worker.publish("", "short", b"does not fit")
+    with pytest.raises(Refused, match="partial tx completion"):
+        worker.call("tx.commit")
+    assert [channel_of(node).bodies(queue) for queue in ("once", "short")] == [[b"first"], [b"first", b"second"]]
+
+
+def test_worker_of_the_manual_has_one_result_for_each_job_across_a_kill(node):  # noqa: F811
+    recipe = {}
+    exec(*manual.code_blocks(ROOT / "docs/concepts/guarantees.md", "python"), recipe)
+    for queue in ("jobs", "results"):
+        channel_of(node).declare(queue, durable=True)
+    send(channel_of(node), "", "jobs", range(200))
+    with ThreadPoolExecutor() as pool:
+        for least in (20, 200):
+            worker = pool.submit(recipe["work"], connect(node).channel())
+            until(lambda least=least: channel_of(node).declare("results", passive=True).message_count >= least, "the worker has results")
+            node.kill()
+            assert isinstance(worker.exception(), AMQPConnectionError)
+            node.start()
+    assert sorted(map(int, channel_of(node).bodies("results"))) == list(range(200))
+    assert channel_of(node).bodies("jobs") == []
+
+
+@pytest.fixture
+def four(pytestconfig, tmp_path):
+    """Four nodes with the queues of `PLACES`. A node's syncs wait while the file `sync` is in its folder."""
+    library = compiled("stall.c", tmp_path)
+    with closing(Cluster(pytestconfig.getoption("--binary"), tmp_path / "nodes", 4, **{"cluster.queue_groups": 1})) as cluster:
+        for member in cluster.nodes:
+            member.settings["management.tcp.port"] = free_port()
+            member.start(["env", f"LD_PRELOAD={library}", f"STALLS={member.data_dir.parent / name_of(member)}"], wait=False)
+            (member.data_dir.parent / name_of(member)).mkdir()
+        for member in cluster.nodes:
+            member.wait_serving()
+        # One policy for each node, so that its queues may share a group.
+        for at, member in enumerate(cluster.nodes[:3]):
+            pattern = "|".join(queue for queue, place in PLACES.items() if place == at)
+            ctl(member, "set_policy", f"on{at}", f"^({pattern})$", json.dumps({"ha-mode": "nodes", "ha-params": [name_of(member)]}))
+        for queue in PLACES:
+            channel_of(cluster.nodes[0]).declare(queue, durable=True)
+        try:
+            yield cluster
+            equal_mirrors(cluster.nodes)
+        finally:
+            print(cluster.report(30))
+
+
+def lengths(member):
+    """The length of each queue, or `None` if it has unacknowledged messages."""
+    listed = rows(member, "list_queues", "name", "messages", "messages_ready")
+    return {row["name"]: row["messages"] if row["messages"] == row["messages_ready"] else None for row in listed}
+
+
+def begin_transfer(cluster, credit=b"credit"):
+    """Fills the queues as in `NOTHING`. Returns a channel of the last node, whose commit leads to `EVERYTHING`."""
+    connection, channel = opened(cluster.nodes[0])
+    for queue, length in NOTHING.items():
+        channel.queue_purge(queue)
+        for _ in range(length):
+            channel.basic_publish("", queue, b"job", PERSISTENT)
+    connection.close()
+    worker = connect(cluster.nodes[3]).channel()
+    worker.tx_select()
+    # The group with the most acks gets the commit point.
+    for queue in ("jobs", "jobs", "fees"):
+        worker.basic_ack(worker.basic_get(queue)[0].delivery_tag)
+    worker.basic_publish("", "log", b"entry", PERSISTENT)
+    worker.basic_publish("", "credits", credit, PERSISTENT)
+    worker.basic_qos()
+    return worker
+
+
+def commit_in_background(worker):
+    """Returns an event that is set at `commit-ok`."""
+
+    def commit():
+        with suppress(AMQPConnectionError):
+            worker.tx_commit()
+            committed.set()
+
+    committed = threading.Event()
+    threading.Thread(target=commit, daemon=True).start()
+    return committed
+
+
+def await_log_entry(cluster):
+    channel = channel_of(cluster.nodes[0])
+    until(lambda: channel.declare("log", passive=True).message_count == 1, "the transaction has passed its commit point")
+
+
+def test_death_of_the_clients_node_at_each_step_leaves_all_or_nothing(four):
+    home, holder, target, own = four.nodes
+    steps = {
+        "open": (None, [NOTHING]),
+        "hold": (holder, [NOTHING]),
+        # The stalled sync may also be an earlier one.
+        "commit point": (home, [EVERYTHING, NOTHING]),
+        "forward": (target, [EVERYTHING]),
+        "answered": (None, [EVERYTHING]),
+    }
+    for step, (stalled, outcomes) in steps.items():
+        worker = begin_transfer(four.start())
+        if stalled:
+            switch = stalled.data_dir.parent / name_of(stalled) / "sync"
+            switch.touch()
+            committed = commit_in_background(worker)
+            if step == "forward":
+                await_log_entry(four)
+            until(lambda switch=switch: switch.stat().st_size, f"a sync waits at the step {step}")
+            assert not committed.is_set(), step
+        elif step == "answered":
+            worker.tx_commit()
+        own.kill()
+        if stalled:
+            switch.unlink()
+        until(lambda outcomes=outcomes: lengths(home) in outcomes, f"the outcome of the step {step}", describe=lambda: lengths(home))
+    four.start()
+    ctl(home, "check_message_accounts")
+
+
+def with_effects(findings):
+    for finding in findings:
+        yield finding
+        yield from with_effects(finding.get("effects", []))
+
+
+@pytest.mark.parametrize("ending", ["returns", "is deleted"])
+def test_group_without_a_majority_delays_only_its_own_part(four, ending):
+    home, _, target, own = four.nodes
+    api = Api(own.settings["management.tcp.port"])
+    ctl(home, "set_vhost_limits", '{"max-bytes": 10000000}')
+    worker = begin_transfer(four, credit=bytes(100_000))
+    target.stop()
+    committed = commit_in_background(worker)
+    await_log_entry(four)
+    other = connect(own).channel()
+    other.tx_select()
+    other.basic_ack(other.basic_get("log")[0].delivery_tag)
+    other.basic_publish("", "fees", b"passes", PERSISTENT)
+    other.tx_commit()
+
+    def waiting():
+        return [finding for finding in with_effects(api.get("/doctor").json["findings"]) if finding["kind"] == "transactions_waiting"]
+
+    until(waiting, "the doctor shows the part")
+    assert "'credits'" in json.dumps(waiting())
+    until(lambda: api.get("/vhost-limits").json[0]["stored_bytes"] > 100_000, "the part counts towards max-bytes")
+    assert not committed.is_set()
+    if ending == "returns":
+        # The part is in the log of its home, and needs neither process.
+        own.kill()
+        home.kill()
+        four.start()
+        until(lambda: lengths(home) == {"jobs": 0, "fees": 1, "log": 0, "credits": 1}, "the part arrives", describe=lambda: lengths(home))
+    else:
+        # A queue without a leader can be deleted only with its virtual host. `fees` has the other message.
+        ctl(home, "delete_vhost", "/")
+        until(lambda: api.get("/overview").json["message_account"]["left"]["deleted"] == 2, "the part counts as deleted")
+        four.start()
+    until(lambda: not waiting(), "no part waits")
+    ctl(home, "check_message_accounts")
+
+
+def test_backup_has_all_parts_of_a_transaction_or_none(cluster_of):
+    nodes = cluster_of({"cluster.queue_groups": 3}).nodes
+    ring = ["a", "b", "c"]
+    for queue in (*ring, "log"):
+        channel_of(nodes[0]).declare(queue, durable=True)
+    send(channel_of(nodes[0]), "", "a", range(12))
+    done = threading.Event()
+
+    def pass_on(at):
+        channel = connect(nodes[at]).channel()
+        channel.tx_select()
+        while not done.is_set():
+            method, _, body = channel.basic_get(ring[at])
+            if method:
+                channel.basic_publish("", ring[(at + 1) % 3], body, PERSISTENT)
+                channel.basic_publish("", "log", body, PERSISTENT)
+                channel.basic_ack(method.delivery_tag)
+                channel.tx_commit()
+
+    with ThreadPoolExecutor() as pool:
+        workers = [pool.submit(pass_on, at) for at in range(3)]
+        try:
+            logged = 0
+            for _ in range(4):
+                until(lambda logged=logged: channel_of(nodes[0]).declare("log", passive=True).message_count > logged + 5, "the workers commit")
+                lengths = {queue: len(messages) for queue, messages in saved(nodes[1])[1].items()}
+                a, b, c, logged = (lengths.get(queue, 0) for queue in (*ring, "log"))
+                # A message in `b` has made one step of its round, and one in `c` two.
+                assert (a + b + c, (logged - b - 2 * c) % 3) == (12, 0), lengths
+        finally:
+            done.set()
+        for worker in workers:
+            worker.result()
