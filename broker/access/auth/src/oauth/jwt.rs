@@ -3,7 +3,7 @@
 use jsonwebtoken::dangerous::insecure_decode;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
-use jsonwebtoken::{DecodingKey, Header, TokenData, Validation};
+use jsonwebtoken::{DecodingKey, DecodingKeyKind, Header, TokenData, Validation};
 use serde_json::{Map, Value};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
@@ -45,7 +45,11 @@ impl Jwt<'_> {
         };
         // The library's own texts may quote the token.
         Err(refused(match error.kind() {
-            ErrorKind::InvalidSignature => "the token's signature is invalid",
+            // The second means that the algorithm is not for the key's type, which keeps a public
+            // key from serving as a shared secret.
+            ErrorKind::InvalidSignature | ErrorKind::InvalidKeyFormat => {
+                "the token's signature is invalid"
+            }
             ErrorKind::ExpiredSignature => "the token has expired",
             ErrorKind::ImmatureSignature => "the token is not valid yet",
             ErrorKind::MissingRequiredClaim(_) => "the token has no `exp` that is a number",
@@ -77,9 +81,20 @@ pub(super) fn key_from_jwk(mut jwk: Value) -> Option<DecodingKey> {
         None | Some(PublicKeyUse::Signature)
     );
     let is_p521 = matches!(&jwk.algorithm, AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P521);
-    DecodingKey::from_jwk(&jwk)
+    let key = DecodingKey::from_jwk(&jwk)
         .ok()
-        .filter(|_| signs && !is_p521)
+        .filter(|_| signs && !is_p521)?;
+    Some(match key.kind() {
+        DecodingKeyKind::RsaModulusExponent { n, e } => {
+            DecodingKey::from_rsa_raw_components(without_zeros(n), without_zeros(e))
+        }
+        DecodingKeyKind::SecretOrDer(_) => key,
+    })
+}
+
+/// Some providers write a number with a leading zero, which aws-lc-rs refuses.
+fn without_zeros(number: &[u8]) -> &[u8] {
+    &number[number.iter().take_while(|byte| **byte == 0).count()..]
 }
 
 /// Reads a JWK, or a public key or certificate in PEM.
@@ -108,6 +123,10 @@ fn key_from_info(info: &SubjectPublicKeyInfo<'_>) -> Option<DecodingKey> {
 
 #[cfg(test)]
 mod tests {
+    use aws_lc_rs::hmac;
+    use aws_lc_rs::rand::SystemRandom;
+    use aws_lc_rs::rsa::KeySize;
+    use aws_lc_rs::signature::{KeyPair, RSA_PKCS1_SHA256, RsaKeyPair, RsaPublicKeyComponents};
     use base64::Engine;
     use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
     use leveret_bytes::decode_text;
@@ -142,6 +161,56 @@ mod tests {
     }
 
     #[test]
+    fn rsa_key_with_leading_zeros_verifies_and_is_no_shared_secret() {
+        let pair = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
+        let public = RsaPublicKeyComponents::<Vec<u8>>::from(pair.public_key());
+        let [n, e] = [&public.n, &public.e]
+            .map(|number| URL_SAFE_NO_PAD.encode([&[0], &number[..]].concat()));
+        let der = pair.public_key().as_ref();
+        let verify = |key: &DecodingKey, alg: &str, sign: &dyn Fn(&[u8]) -> Vec<u8>| {
+            let signed = URL_SAFE_NO_PAD.encode(json!({"alg": alg}).to_string()) + ".e30";
+            let token = format!(
+                "{signed}.{}",
+                URL_SAFE_NO_PAD.encode(sign(signed.as_bytes()))
+            );
+            Jwt::parse(token.as_bytes()).unwrap().verify(key, false)
+        };
+        let with_private_key = |message: &[u8]| {
+            let mut signature = vec![0; pair.public_modulus_len()];
+            pair.sign(
+                &RSA_PKCS1_SHA256,
+                &SystemRandom::new(),
+                message,
+                &mut signature,
+            )
+            .unwrap();
+            signature
+        };
+        let with_public_key = |message: &[u8]| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, der), message)
+                .as_ref()
+                .to_vec()
+        };
+        let jwk = key_from_jwk(json!({"kty": "RSA", "n": n, "e": e})).unwrap();
+        for key in [jwk, DecodingKey::from_rsa_der(der)] {
+            assert_eq!(verify(&key, "RS256", &with_private_key), Ok(()));
+            let forged = verify(&key, "HS256", &with_public_key);
+            assert_eq!(forged, Err(refused("the token's signature is invalid")));
+        }
+    }
+
+    #[test]
+    fn empty_secret_is_no_key() {
+        for jwk in [
+            json!({"kty": "oct", "k": ""}),
+            json!({"kty": "oct", "k": "=="}),
+            json!({"kty": "MAC", "value": ""}),
+        ] {
+            assert!(key_from_jwk(jwk).is_none());
+        }
+    }
+
+    #[test]
     fn degenerate_keys_verify_nothing_with_any_algorithm() {
         let keys = [
             json!({"kty": "RSA", "n": "", "e": ""}),
@@ -152,8 +221,8 @@ mod tests {
         for key in keys.map(|jwk| key_from_jwk(jwk).unwrap()) {
             for alg in ["HS256", "RS256", "PS512", "ES256", "ES384", "EdDSA"] {
                 let signed = URL_SAFE_NO_PAD.encode(json!({"alg": alg}).to_string()) + ".e30";
-                let empty = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"");
-                let tag = URL_SAFE_NO_PAD.encode(aws_lc_rs::hmac::sign(&empty, signed.as_bytes()));
+                let empty = hmac::Key::new(hmac::HMAC_SHA256, b"");
+                let tag = URL_SAFE_NO_PAD.encode(hmac::sign(&empty, signed.as_bytes()));
                 let token = format!("{signed}.{tag}");
                 let verified = Jwt::parse(token.as_bytes()).unwrap().verify(&key, false);
                 assert_eq!(verified, Err(refused("the token's signature is invalid")));
