@@ -115,6 +115,7 @@ impl Backend for OAuth {
             let request = async {
                 let (server, provider) = self.server(&token)?;
                 token.verify(&provider.key_of(&token).await?, server.requires_expiry)?;
+                provider.check_issuer(&token.claims)?;
                 server.grant(&token.claims)
             };
             self.guard.run(request).await

@@ -12,8 +12,9 @@ use leveret_tls::{FileError, Loaded, Watched};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until, timeout};
+use url::Url;
 
-use super::jwt::{Jwt, key_from_jwk, key_from_text};
+use super::jwt::{Claims, Jwt, key_from_jwk, key_from_text};
 use crate::backend::{Denial, failed, refused};
 use crate::web::{self, Endpoint, Pool};
 
@@ -88,6 +89,14 @@ impl Discovery {
         self.document.is_some() || self.configured.contains_key(name)
     }
 
+    /// Whether the latest discovery document names this issuer. Sends no request.
+    fn has_issuer(&self, issuer: &str) -> bool {
+        let cached = self.cached.lock();
+        cached
+            .as_ref()
+            .is_some_and(|(_, document)| document["issuer"] == issuer)
+    }
+
     async fn discover(&self, name: &str) -> Result<Option<String>, Denial> {
         let Some(endpoint) = &self.document else {
             return Ok(None);
@@ -136,6 +145,8 @@ type Attempt = Option<(Instant, Option<Result<(), Denial>>)>;
 
 pub(super) struct Provider {
     discovery: Discovery,
+    /// The issuer that every token must name.
+    issuer: Option<Url>,
     /// The accepted algorithms; all if it is empty.
     algorithms: Vec<Algorithm>,
     default_key: String,
@@ -160,6 +171,13 @@ impl KeyFile {
             .map(KeyFile)
             .ok_or_else(|| FileError::new(path, KEY_FORM))
     }
+}
+
+/// An issuer's URL without a slash at its end, and without the credentials for its documents.
+fn comparable_issuer(issuer: &str) -> Option<Url> {
+    let mut url = Url::parse(issuer.trim_end_matches('/')).ok()?;
+    url.set_username("").and(url.set_password(None)).ok()?;
+    Some(url)
 }
 
 impl Provider {
@@ -196,8 +214,12 @@ impl Provider {
                 "`{prefix}.algorithms` names no supported algorithm, such as RS256"
             ));
         }
+        let issuer = settings.issuer.as_deref().map(|issuer| {
+            comparable_issuer(issuer).ok_or_else(|| format!("`{prefix}.issuer` is not a URL"))
+        });
         Ok(Provider {
             discovery,
+            issuer: issuer.transpose()?,
             algorithms,
             default_key: settings.default_key.clone(),
             configured,
@@ -208,6 +230,24 @@ impl Provider {
             }),
             attempt: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// Checks the `iss` of a verified token, because the tenants of one provider can share their
+    /// keys. A provider that is reached under an internal URL has its public one in its document.
+    pub(super) fn check_issuer(&self, claims: &Claims) -> Result<(), Denial> {
+        let Some(issuer) = &self.issuer else {
+            return Ok(());
+        };
+        let named = claims
+            .get("iss")
+            .and_then(Value::as_str)
+            .unwrap_or_default();
+        if comparable_issuer(named).as_ref() == Some(issuer) || self.discovery.has_issuer(named) {
+            return Ok(());
+        }
+        Err(refused(format!(
+            "the token's issuer is {named:?}, not {issuer}"
+        )))
     }
 
     /// The key that must have signed the token.
