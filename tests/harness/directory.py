@@ -29,6 +29,8 @@ MEMBERS = {
     "staff": [f"cn=unit-299,{GROUPS}"],
 }
 PATTERN = {"auth_ldap.user_dn_pattern": f"cn=${{username}},{PEOPLE}"}
+# The queries that LDAP needs in order to decide permissions.
+ALLOW_ALL = {f"auth_ldap.queries.{name}_access": "{constant, true}" for name in ("vhost", "resource")}
 # For each attribute, a value that leaves open connections alone, and one that disables the account.
 LOCKS = {"userAccountControl": ("66048", "66050"), "nsAccountLock": ("FALSE", "TRUE"), "pwdAccountLockedTime": ("20260101000002Z", "000001010000Z")}
 SCHEMA = "".join(f"attributetype ( 2.999.{n} NAME '{name}' SUP name )\n" for n, name in enumerate(LOCKS))
@@ -96,7 +98,7 @@ class Directory:
         servers = {"auth_ldap.servers.1": "127.0.0.1", "auth_ldap.port": self.port, "auth_ldap.timeout": 60_000}
         if "auth_backends.2.authn" not in settings:
             servers["auth_backends.2"] = "ldap"
-        with broker(launch, {**servers, **settings}) as node:
+        with broker(launch, {**servers, **ALLOW_ALL, **settings}) as node:
             for vhost in ("one", "two"):
                 node.api.put(f"/vhosts/{vhost}")
             yield node

@@ -13,6 +13,7 @@ import pytest
 from harness.authority import Authority
 from harness.cluster import ctl
 from harness.federation import until
+from harness.directory import ALLOW_ALL
 from harness.logins import KEY, Node, broker, certificate_settings, code, encoded, running, service_settings, token
 from harness.management import DEADLINE_S, Three
 from harness.servers import free_port
@@ -250,6 +251,7 @@ def test_backend_that_is_down_silent_or_wrong_refuses_in_time(launch, backend):
         "auth_ldap.servers.1": "127.0.0.1",
         "auth_ldap.port": port,
         "auth_ldap.timeout": 500,
+        **ALLOW_ALL,
         "auth_oauth2.resource_server_id": "mq",
         "auth_oauth2.jwks_uri": f"http://127.0.0.1:{port}/keys",
     }

@@ -39,6 +39,19 @@ def test_checks_share_connections_and_follow_redirects(launch):
 
 
 @pytest.mark.leveret_only
+def test_password_is_in_no_url_by_default(launch):
+    seen = []
+
+    def answer(request):
+        seen.append((request.command, request.path, request.parameters.get("password")))
+        return 200, "allow"
+
+    with web_service(answer) as url, broker(launch, {"auth_backends.2": "http", **service_settings(url)}) as node:
+        assert node.login("app", "s3cret") == 200
+    assert seen[0] == ("POST", "/user", "s3cret")
+
+
+@pytest.mark.leveret_only
 def test_request_is_repeated_if_the_service_closes_a_reused_connection(launch):
     used = set()
     with backed_by(launch, lambda request: None if request in used else used.add(request) or (200, "allow")) as node:

@@ -10,7 +10,7 @@ import pytest
 from harness.any_client import REFUSED, Amqp10, Amqp091, Mqtt, Stomp, Stream, WebMqtt, WebStomp
 from harness.authority import Authority
 from harness.cluster import ctl, rows
-from harness.directory import PASSWORD, PATTERN, Directory
+from harness.directory import ALLOW_ALL, PASSWORD, PATTERN, Directory
 from harness.federation import until
 from harness.logins import KEY, encoded, listens, service_settings, token, web_service
 from harness.management import DEADLINE_S, Three, q
@@ -151,7 +151,7 @@ def with_backends(launch, tmp_path_factory):
             **{f"auth_backends.{at}": name for at, name in enumerate(["internal", "oauth2", "cache", "ldap"], 1)},
             "auth_oauth2.resource_server_id": "mq", "auth_oauth2.signing_keys.k": folder / "k.json",
             "auth_cache.cached_backend": "http", "auth_http.request_timeout": 60_000, **service_settings(url),
-            "auth_ldap.servers.1": "127.0.0.1", "auth_ldap.port": directory.port, "auth_ldap.timeout": 60_000, **PATTERN,
+            "auth_ldap.servers.1": "127.0.0.1", "auth_ldap.port": directory.port, "auth_ldap.timeout": 60_000, **PATTERN, **ALLOW_ALL,
             "auth_ldap.queries.topic_access": """{'not', {equals, "${routing_key}", "secret"}}""",
             "anonymous_login_user": "none",
         }

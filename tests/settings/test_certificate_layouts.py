@@ -205,7 +205,7 @@ def test_clients_complete_their_chain(launch, pki, pytestconfig, tmp_path, verif
         service.socket = context.wrap_socket(service.socket, server_side=True)
         threading.Thread(target=service.serve_forever, args=(0.01,), daemon=True).start()
         settings = {f"auth_http.{kind}_path": f"https://{HOST}:{service.server_port}/" for kind in ("user", "vhost", "resource", "topic")}
-        settings |= {"auth_backends.1": "internal", "auth_backends.2": "http", **below("auth_http.ssl_options", {**files, "verify": verify})}
+        settings |= {"auth_backends.1": "internal", "auth_backends.2": "http", "auth_http.http_method": "get", **below("auth_http.ssl_options", {**files, "verify": verify})}
         https = free_port()
         settings |= below("management.ssl", {"port": https, "certfile": identity[0], "keyfile": identity[1], "cacertfile": pki.root.pem})
         settings |= below("management.ssl", {"verify": "verify_peer", "fail_if_no_peer_cert": "true"})

@@ -130,6 +130,8 @@ def check(pytestconfig, tmp_path):
     ({"conf": "auth_mechanisms.1 = PLAIN\nauth_mechanisms.2 = CRAM-MD5"}, "offered only"),
     ({"conf": "management.oauth_enabled = true"}, "no single sign-on"),
     ({"conf": "auth_backends.1 = ldap\nauth_backends.2 = internal"}, "until `auth_ldap.servers.1` is set"),
+    ({"conf": "auth_backends.1 = http"}, "until `auth_http.user_path` is set"),
+    ({"conf": "auth_backends.1 = http\nauth_http.user_path = https://auth.example/user"}, "until `auth_http.vhost_path` is set"),
     ({"conf": "heartbeat = 600000\nmqtt.subscription_ttl = undefined\ntcp_listen_options.backlog = 70000"}, "counts as 65535"),
 ])
 def test_ignored_setting_is_a_warning_with_its_consequence(check, given, warning):

@@ -14,8 +14,8 @@ const ANSWER_BYTES_MAX: usize = 4096;
 
 struct Service {
     user: Endpoint,
-    /// For virtual hosts, resources and topics.
-    checks: [Endpoint; 3],
+    /// For virtual hosts, resources and topics. Without a URL, the refusal takes its place.
+    checks: [Result<Endpoint, Denial>; 3],
     posts: bool,
     discloses_reasons: bool,
     guard: Arc<Guard>,
@@ -35,14 +35,18 @@ impl Http {
         let endpoint = |name: &str, url: &str| {
             Endpoint::new(url, &pool).map_err(|why| format!("`auth_http.{name}_path`: {why}"))
         };
+        let check = |name: &str, url: &Option<String>| match url {
+            Some(url) => endpoint(name, url).map(Ok),
+            None => Ok(Err(refused(format!("`auth_http.{name}_path` is not set")))),
+        };
         let guard = Guard::new("http", guard::timeout(request_ms), IN_FLIGHT_MAX);
         guards.push(Arc::clone(&guard));
         Ok(Http(Arc::new(Service {
-            user: endpoint("user", &settings.user_path)?,
+            user: endpoint("user", settings.user_path.as_deref().unwrap_or_default())?,
             checks: [
-                endpoint("vhost", &settings.vhost_path)?,
-                endpoint("resource", &settings.resource_path)?,
-                endpoint("topic", &settings.topic_path)?,
+                check("vhost", &settings.vhost_path)?,
+                check("resource", &settings.resource_path)?,
+                check("topic", &settings.topic_path)?,
             ],
             posts: settings.posts,
             discloses_reasons: settings.authorization_failure_disclosure,
@@ -121,10 +125,11 @@ impl Authorizer for Service {
             let mut parameters = request.variables(subject);
             parameters.extend(request.target.is_none().then_some(("ip", ip.as_str())));
             parameters.push(("tags", &tags));
-            match self
-                .ask(request.select(&self.checks), web::form(&parameters))
-                .await
-            {
+            let endpoint = request
+                .select(&self.checks)
+                .as_ref()
+                .map_err(Denial::clone)?;
+            match self.ask(endpoint, web::form(&parameters)).await {
                 Err(Denial::Refused(_)) if !self.discloses_reasons => Err(refused("")),
                 answer => answer.map(drop),
             }

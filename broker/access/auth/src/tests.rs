@@ -4,13 +4,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use leveret_config::Config;
 use leveret_stats::Logins;
 use leveret_topology::{AccessRequest, ExternalPermissions, Permission, Resource, Topology};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 
 use crate::backend::now_ms;
@@ -62,7 +62,7 @@ impl Service {
     fn settings(&self) -> String {
         let path = |name| format!("auth_http.{name}_path = {}{name}\n", self.url);
         ["user", "vhost", "resource", "topic"].map(path).concat()
-            + "auth_http.request_timeout = 60000\n"
+            + "auth_http.request_timeout = 60000\nauth_http.http_method = get\n"
     }
 }
 
@@ -188,7 +188,8 @@ fn node_with_only_stored_users_has_no_backends() {
 #[test]
 fn unusable_settings_are_refused_by_name() {
     let oauth = "auth_backends.1 = oauth2\nauth_oauth2.resource_server_id = mq";
-    let ldap = "auth_backends.1 = ldap\nauth_ldap.servers.1 = localhost";
+    let ldap = "auth_backends.1.authn = ldap\nauth_backends.1.authz = internal\n\
+                auth_ldap.servers.1 = localhost";
     for (base, line) in [
         (oauth, "auth_oauth2.jwks_uri = http://id.example/keys"),
         (ldap, "auth_ldap.queries.vhost_access = {constant, true"),
@@ -223,7 +224,8 @@ fn expired_unsigned_forged_and_wrong_audience_tokens_are_refused() {
     let signed = |changes| signer.sign(&claims(changes));
     let with_public_key_as_secret = {
         let signed = unsigned(&json!({"alg": "HS256", "kid": "k"}), &valid);
-        let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, signer.1.public_key().as_ref());
+        let key =
+            aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, signer.1.public_key().as_ref());
         format!(
             "{signed}.{}",
             BASE64.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes()))
@@ -414,7 +416,8 @@ fn silent_backend_times_out_and_the_next_step_is_tried() {
         Service::start("allow"),
     );
     let broker = Broker::new(&format!(
-        "auth_backends.1 = ldap\nauth_backends.2 = http\nauth_ldap.servers.1 = 127.0.0.1\n\
+        "auth_backends.1.authn = ldap\nauth_backends.1.authz = internal\n\
+         auth_backends.2 = http\nauth_ldap.servers.1 = 127.0.0.1\n\
          auth_ldap.port = {}\nauth_ldap.timeout = 1\n{}",
         silent.local_addr().unwrap().port(),
         service.settings()
@@ -431,6 +434,77 @@ fn authorizing_backend_must_know_the_user_too() {
     let broker = Broker::new(&format!("{chain}\n{}", service.settings()));
     let denial = broker.log_in("ann", "secret").unwrap_err();
     assert_eq!(denial.to_string(), "user 'ann' - invalid credentials");
+    assert_eq!(service.take_requests().len(), 1);
+}
+
+#[test]
+fn token_must_name_the_configured_issuer() {
+    let broker = Broker::with_key("auth_oauth2.issuer = https://mq:s3cret@id.example/prod/");
+    for issuer in ["https://id.example/prod", "https://id.example/prod/"] {
+        assert!(broker.with_claims(json!({"iss": issuer})).is_ok());
+    }
+    for issuer in [
+        json!("https://id.example/test"),
+        json!("https://id.example/production"),
+        json!("https://id.example"),
+        json!("http://id.example/prod"),
+        json!("prod"),
+        json!(null),
+    ] {
+        let denial = broker
+            .with_claims(json!({"iss": issuer}))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            denial.contains("issuer") && !denial.contains("s3cret"),
+            "{denial}"
+        );
+    }
+    assert!(
+        Broker::with_key("")
+            .with_claims(json!({"iss": "any"}))
+            .is_ok()
+    );
+}
+
+#[test]
+fn token_may_name_the_issuer_of_the_discovery_document() {
+    let keys = Service::start(json!({"keys": [Signer::new("k").jwk()]}).to_string());
+    let document = json!({"issuer": "https://id.example", "jwks_uri": keys.url});
+    let broker = Broker::new(&format!(
+        "auth_backends.1 = oauth2\nauth_oauth2.resource_server_id = mq\nauth_oauth2.issuer = {}",
+        Service::start(document.to_string()).url
+    ));
+    for (issuer, is_accepted) in [
+        ("https://id.example", true),
+        ("https://other.example", false),
+    ] {
+        assert_eq!(
+            broker.with_claims(json!({"iss": issuer})).is_ok(),
+            is_accepted
+        );
+    }
+}
+
+#[tokio::test]
+async fn http_backend_asks_only_the_configured_urls() {
+    let denial = Broker::new("auth_backends.1 = http")
+        .log_in("ann", "s3cret")
+        .unwrap_err();
+    assert!(
+        denial
+            .to_string()
+            .contains("`auth_http.user_path` is not set")
+    );
+    let service = Service::start("allow");
+    let broker = Broker::new(&format!(
+        "auth_backends.1 = http\nauth_http.http_method = get\nauth_http.user_path = {}",
+        service.url
+    ));
+    let identity = broker.log_in("ann", "s3cret").unwrap();
+    assert!(identity.check(topic("k")).is_err());
+    identity.resolve().await.unwrap();
+    assert!(identity.check(topic("k")).is_err() && !identity.has_unresolved());
     assert_eq!(service.take_requests().len(), 1);
 }
 

@@ -48,11 +48,11 @@ settings! {
 
     /// The keys below `auth_http`.
     struct HttpAuthSettings {
-        pub user_path: String = "http://localhost:8000/auth/user".into(),
-        pub vhost_path: String = "http://localhost:8000/auth/vhost".into(),
-        pub resource_path: String = "http://localhost:8000/auth/resource".into(),
-        pub topic_path: String = "http://localhost:8000/auth/topic".into(),
-        pub posts: bool,
+        pub user_path: Option<String>,
+        pub vhost_path: Option<String>,
+        pub resource_path: Option<String>,
+        pub topic_path: Option<String>,
+        pub posts: bool = true,
         pub request_timeout_ms: Option<u64>,
         pub connection_timeout_ms: Option<u64>,
         pub authorization_failure_disclosure: bool,
@@ -88,8 +88,9 @@ settings! {
 
     /// The LDAP queries, as Erlang terms.
     struct LdapQueries {
-        pub vhost_access: String = "{constant, true}".into(),
-        pub resource_access: String = "{constant, true}".into(),
+        pub vhost_access: Option<String>,
+        pub resource_access: Option<String>,
+        /// It only narrows `resource_access`, as the topic permissions of a stored user do.
         pub topic_access: String = "{constant, true}".into(),
         pub tags: String = "[]".into(),
     }

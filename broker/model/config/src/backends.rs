@@ -86,11 +86,48 @@ impl AuthSettings {
     }
 
     /// Whether a chain has this backend, directly or behind the cache.
-    pub(crate) fn uses(&self, kind: BackendKind) -> bool {
+    pub fn uses(&self, kind: BackendKind) -> bool {
         let has = |step: &BackendPair, kind| step.authn == kind || step.authz == kind;
         let mut steps = self.amqp_chain().into_iter().chain(self.http_chain());
         steps.any(|step| {
             has(&step, kind) || has(&step, BackendKind::Cache) && has(&self.cached_backend(), kind)
+        })
+    }
+
+    /// Whether this backend decides the permissions of a step, directly or behind the cache.
+    fn authorizes(&self, kind: BackendKind) -> bool {
+        let mut steps = self.amqp_chain().into_iter().chain(self.http_chain());
+        steps.any(|step| match step.authz {
+            BackendKind::Cache => self.cached_backend().authz == kind,
+            authz => authz == kind,
+        })
+    }
+
+    /// An error for each LDAP query that would decide permissions and is not given. RabbitMQ allows
+    /// everything in its place, so an operator must choose.
+    pub(crate) fn missing_ldap_queries(&self) -> impl Iterator<Item = String> {
+        let decides = self.authorizes(BackendKind::Ldap) && !self.ldap.servers.is_empty();
+        let queries = &self.ldap.queries;
+        [
+            (
+                "vhost_access",
+                &queries.vhost_access,
+                "enter every virtual host",
+            ),
+            (
+                "resource_access",
+                &queries.resource_access,
+                "use every queue and exchange of its virtual hosts",
+            ),
+        ]
+        .into_iter()
+        .filter(move |(_, query, _)| decides && query.is_none())
+        .map(|(name, _, grant)| {
+            format!(
+                "LDAP decides permissions, but `auth_ldap.queries.{name}` is not set. Write that \
+                 query. To let each user of the directory {grant}, add this line: \
+                 auth_ldap.queries.{name} = {{constant, true}}"
+            )
         })
     }
 
@@ -100,6 +137,7 @@ impl AuthSettings {
         let oauth = &self.oauth;
         match kind {
             BackendKind::Ldap if self.ldap.servers.is_empty() => Some("auth_ldap.servers.1"),
+            BackendKind::Http if self.http.user_path.is_none() => Some("auth_http.user_path"),
             BackendKind::OAuth2
                 if oauth.resource_server_id.is_none() && oauth.resource_servers.is_empty() =>
             {
@@ -109,12 +147,32 @@ impl AuthSettings {
         }
     }
 
-    /// One line for each backend in use that can accept nobody.
+    /// One line for each missing key that makes a backend in use refuse clients.
     pub(crate) fn backend_warnings(&self) -> impl Iterator<Item = String> {
-        let kinds = [BackendKind::Ldap, BackendKind::OAuth2].into_iter();
+        let kinds = [BackendKind::Ldap, BackendKind::Http, BackendKind::OAuth2].into_iter();
         let missing = kinds.filter_map(|kind| self.missing_key(kind).filter(|_| self.uses(kind)));
-        missing.map(|key| {
-            format!("an authentication backend refuses every login until `{key}` is set")
+        let logins = missing.map(|key| ("login", key));
+        let http = &self.http;
+        let decides = self.authorizes(BackendKind::Http) && http.user_path.is_some();
+        let checks = [
+            ("virtual host", "auth_http.vhost_path", &http.vhost_path),
+            (
+                "queue and exchange",
+                "auth_http.resource_path",
+                &http.resource_path,
+            ),
+            (
+                "routing key of a topic exchange",
+                "auth_http.topic_path",
+                &http.topic_path,
+            ),
+        ];
+        let checks = checks
+            .into_iter()
+            .filter(move |(.., path)| decides && path.is_none())
+            .map(|(object, key, _)| (object, key));
+        logins.chain(checks).map(|(object, key)| {
+            format!("an authentication backend refuses every {object} until `{key}` is set")
         })
     }
 
@@ -202,6 +260,31 @@ mod tests {
     }
 
     #[test]
+    fn ldap_that_decides_permissions_needs_each_query() {
+        let load = |lines: &[&str]| {
+            let text = format!("auth_ldap.servers.1 = a\n{}", lines.join("\n"));
+            Config::from_text(&text, "test").map_err(|error| error.to_string())
+        };
+        let vhost = "auth_ldap.queries.vhost_access = {constant, true}";
+        let resource = "auth_ldap.queries.resource_access = {constant, true}";
+        for chain in [
+            "auth_backends.1 = ldap",
+            "auth_backends.1.authn = internal\nauth_backends.1.authz = ldap",
+            "auth_backends.1 = cache\nauth_cache.cached_backend = ldap",
+            "http_dispatch.auth_backends.1 = ldap",
+        ] {
+            let error = load(&[chain]).unwrap_err();
+            assert!(error.contains(vhost) && error.contains(resource), "{error}");
+            for (given, missing) in [(vhost, resource), (resource, vhost)] {
+                let error = load(&[chain, given]).unwrap_err();
+                assert!(error.contains(missing) && !error.contains(given), "{error}");
+            }
+            load(&[chain, vhost, resource]).unwrap();
+        }
+        load(&["auth_backends.1.authn = ldap\nauth_backends.1.authz = internal"]).unwrap();
+    }
+
+    #[test]
     fn bad_backend_setting_stops_the_start_only_if_a_backend_is_enabled() {
         for line in [
             "auth_ldap.port = many",
@@ -245,7 +328,7 @@ mod tests {
         assert_eq!(Vec::from_iter(ldap.servers.values()), ["a", "b"]);
         assert_eq!(ldap.other_bind.password.as_deref(), Some("pw"));
         let query = r#"{'not', {'in_group', "cn=\"${vhost}\""}}"#;
-        assert_eq!(ldap.queries.vhost_access, query);
+        assert_eq!(ldap.queries.vhost_access.as_deref(), Some(query));
         let jwks_uri = config.auth.oauth.root_provider.jwks_uri.as_deref();
         assert_eq!(jwks_uri, Some("https://id/keys"));
         let server = &config.auth.oauth.root_server;

@@ -33,6 +33,9 @@ pub(crate) fn conflicts(config: &Draft, mut problem: impl FnMut(&str, &str)) {
             problem(key, &text);
         }
     }
+    for error in config.auth.missing_ldap_queries() {
+        problem("auth_ldap.servers", &error);
+    }
     if config.access.default_user.is_empty() {
         problem("default_user", "`default_user` is empty");
     }

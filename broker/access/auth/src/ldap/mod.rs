@@ -105,7 +105,11 @@ impl Ldap {
         guards: &mut Vec<Arc<Guard>>,
     ) -> Result<Ldap, String> {
         let base = optional(&settings.group_lookup_base).or(optional(&settings.dn_lookup_base));
-        let check = |name, text| read_query(name, text, |term| Query::parse(term, base));
+        // The configuration has these queries whenever the directory decides permissions.
+        let required = |name, text: &Option<String>| match text {
+            Some(text) => read_query(name, text, |term| Query::parse(term, base)),
+            None => Ok(Query::Constant(false)),
+        };
         let lookup = match (
             optional(&settings.dn_lookup_attribute),
             optional(&settings.dn_lookup_base),
@@ -138,9 +142,11 @@ impl Ldap {
             lookup,
             query_account: account(&settings.other_bind, "other_bind")?,
             checks: [
-                check("vhost_access", &settings.queries.vhost_access)?,
-                check("resource_access", &settings.queries.resource_access)?,
-                check("topic_access", &settings.queries.topic_access)?,
+                required("vhost_access", &settings.queries.vhost_access)?,
+                required("resource_access", &settings.queries.resource_access)?,
+                read_query("topic_access", &settings.queries.topic_access, |term| {
+                    Query::parse(term, base)
+                })?,
             ],
             tags: read_query("tags", &settings.queries.tags, |term| {
                 tag_queries(term, base)

@@ -301,8 +301,9 @@ mod tests {
 
     #[tokio::test]
     async fn queries_without_a_search_need_no_connection() {
-        let config =
-            crate::tests::config("auth_backends.1 = ldap\nauth_ldap.servers.1 = 127.0.0.1");
+        let config = crate::tests::config(
+            "auth_backends.1.authn = ldap\nauth_backends.1.authz = internal\nauth_ldap.servers.1 = 127.0.0.1",
+        );
         let pool = Arc::new(Pool::new(&config.auth.ldap, Duration::ZERO).unwrap());
         let variables = Variables::new(&[
             ("username", "a.b"),

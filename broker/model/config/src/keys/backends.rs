@@ -124,7 +124,7 @@ macro_rules! tls {
 macro_rules! provider {
     ($prefix:literal, $group:ident) => {
         keys!($prefix => {
-            "issuer" set!(Text, $group.issuer), "The provider's URL. Endpoints that are not given are discovered there.";
+            "issuer" set!(Text, $group.issuer), "The provider's URL, which a token's `iss` must equal. Endpoints that are not given are discovered there.";
             "discovery_endpoint_path" set!(Text, $group.discovery_endpoint_path), "The path of the discovery document below the issuer; `.well-known/openid-configuration` when not given.";
             "discovery_endpoint_params.$param" set!(Text, $group.discovery_endpoint_params[]), "A query parameter of the discovery request.";
             "jwks_uri" set!(Text, $group.jwks_uri), "The URL of the signing keys.";
@@ -196,11 +196,11 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
         "cache_refusals" set!(Flag, cache.cache_refusals), "Refusals are cached too. Failures never are.";
     }),
     keys!("auth_http." => {
-        "user_path" set!(Text, http.user_path), "The URL that checks logins; `http://localhost:8000/auth/user` when not given.";
-        "vhost_path" set!(Text, http.vhost_path), "The URL that checks access to a virtual host; `http://localhost:8000/auth/vhost` when not given.";
-        "resource_path" set!(Text, http.resource_path), "The URL that checks access to a queue or exchange; `http://localhost:8000/auth/resource` when not given.";
-        "topic_path" set!(Text, http.topic_path), "The URL that checks routing keys; `http://localhost:8000/auth/topic` when not given.";
-        "http_method" Kind::OneOf(&["get", "post"], |c, method| http(c).posts = method == "post"), "`get` when not given. With `post`, passwords stay out of the service's access log.";
+        "user_path" set!(Text, http.user_path), "The URL that checks logins. Without it, they are refused.";
+        "vhost_path" set!(Text, http.vhost_path), "The URL that checks access to a virtual host. Without it, access is refused.";
+        "resource_path" set!(Text, http.resource_path), "The URL that checks access to a queue or exchange. Without it, access is refused.";
+        "topic_path" set!(Text, http.topic_path), "The URL that checks routing keys. Without it, they are refused.";
+        "http_method" Kind::OneOf(&["get", "post"], |c, method| http(c).posts = method == "post"), "`post` when not given. `get` puts passwords into URLs, and so into the service's access log.";
         "request_timeout" set!(Timeout(1), http.request_timeout_ms), "The limit of one request; 5000 when not given, and at most 60000.";
         "connection_timeout" set!(Timeout(1), http.connection_timeout_ms), "The limit of connecting, within that of the request.";
         "authorization_failure_disclosure" set!(Flag, http.authorization_failure_disclosure), "Clients see the reason that follows `deny`.";
@@ -225,9 +225,9 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
         "other_bind.user_dn" set!(Text, ldap.other_bind.user_dn), "A service account for queries.";
         "other_bind.password" set!(Text, ldap.other_bind.password), "The service account's password.";
         "group_lookup_base" set!(Text, ldap.group_lookup_base), "The DN below which nested groups are searched; `dn_lookup_base` when not given.";
-        "queries.vhost_access" set!(Text, ldap.queries.vhost_access), "The [query](../operate/ldap.md#queries) that admits to a virtual host; all users are admitted when not given.";
-        "queries.resource_access" set!(Text, ldap.queries.resource_access), "The query for queues and exchanges; everything is allowed when not given.";
-        "queries.topic_access" set!(Text, ldap.queries.topic_access), "The query for routing keys; everything is allowed when not given.";
+        "queries.vhost_access" set!(Text, ldap.queries.vhost_access), "The [query](../operate/ldap.md#queries) that admits to a virtual host. Required if LDAP decides permissions.";
+        "queries.resource_access" set!(Text, ldap.queries.resource_access), "The query for queues and exchanges. Required likewise.";
+        "queries.topic_access" set!(Text, ldap.queries.topic_access), "The query that restricts routing keys; none are restricted when not given.";
         "queries.tags" set!(Text, ldap.queries.tags), "A list of `{tag, Query}`; users have no tags when not given.";
     }),
     tls!("auth_ldap.ssl_options.", ldap),
