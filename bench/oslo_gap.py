@@ -144,7 +144,8 @@ def main() -> None:
     parser.add_argument("--fault", action="append", choices=["kill", "drain", "hang"])
     parser.add_argument("--haproxy", action="store_true", help="connect through broker/packaging/haproxy.cfg")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder, closing(Cluster(options.binary, Path(folder))) as cluster:
+    trusted = {"leveret.proxy_protocol.trusted.1": "127.0.0.1"}
+    with tempfile.TemporaryDirectory() as folder, closing(Cluster(options.binary, Path(folder), **trusted)) as cluster:
         cluster.start()
         for name, fault in itertools.product(options.settings or SETTINGS, options.fault or ["kill", "drain"]):
             ports = [node.port for node in cluster.nodes]

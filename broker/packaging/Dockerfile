@@ -24,7 +24,7 @@ COPY broker/operate/management/page/cli/rabbitmqadmin /usr/local/bin/rabbitmqadm
 COPY broker/packaging/image/ /
 COPY broker/packaging/leveret.conf /etc/leveret/leveret.conf
 # The entry point compares /etc/leveret/leveret.conf with its copy to learn whether the user replaced it.
-RUN printf '%s = %s\n' management.tcp.ip 0.0.0.0 prometheus.tcp.ip 0.0.0.0 loopback_users.guest false >>/etc/leveret/leveret.conf \
+RUN printf '%s = %s\n' management.tcp.ip 0.0.0.0 prometheus.tcp.ip 0.0.0.0 leveret.remote_default_user true >>/etc/leveret/leveret.conf \
     && cp /etc/leveret/leveret.conf /usr/share/leveret/leveret.conf \
     && chown -R rabbitmq:rabbitmq /etc/leveret /etc/rabbitmq \
     && for name in rabbitmq-server rabbitmqctl rabbitmq-diagnostics rabbitmq-queues rabbitmq-upgrade rabbitmq-plugins rabbitmq-streams; do \

@@ -3,6 +3,7 @@
 
 mod config_check;
 mod help;
+mod login_rules;
 mod manual;
 
 use std::path::{Path, PathBuf};

@@ -69,8 +69,10 @@ fn request<R>(
 }
 
 fn accept(node: &Node, address: &str) -> ClientSession {
+    let address: std::net::SocketAddr = address.parse().unwrap();
     let peer = Peer {
-        peer: address.parse().unwrap(),
+        peer: address,
+        locality: leveret_net::Locality::of_address(address.ip()),
         local: "127.0.0.1:2".parse().unwrap(),
         tls: false,
         certificate_name: None,

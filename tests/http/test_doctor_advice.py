@@ -388,7 +388,7 @@ def test_exposed_guest(launch):
 
 
 def test_websocket_that_admits_guest_from_any_site(launch):
-    with start_with_protocols(launch).server as node:
+    with start_with_protocols(launch, {"loopback_users": "none"}).server as node:
         ctl(node, "add_user", "nova", "secret")
         ctl(node, "set_permissions", "nova", ".*", ".*", ".*")
         cure(node, "websocket_open", by_hand=lambda: ctl(node, "delete_user", "guest"), client=connect(node, "nova", "secret"))

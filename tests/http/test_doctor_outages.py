@@ -214,7 +214,8 @@ def test_node_that_hangs_or_dies_is_the_finding(pytestconfig, tmp_path):
 
 @pytest.mark.parametrize(("settings", "host"), [({}, "127.0.0.1"), ({"leveret.proxy_protocol.trusted.1": "192.0.2.0/24"}, "127.0.0.1"), (TRUSTED, "127.0.0.9")])
 def test_proxy_header_is_believed_only_from_a_trusted_address(launch, settings, host):
-    with launch("proxied", **settings).start() as node:
+    unconfined = {} if settings is TRUSTED else {"loopback_users": "none"}
+    with launch("proxied", **settings, **unconfined).start() as node:
         channel = connect(node, "/", "nova-api", "127.0.0.9")
         direct = Wire.opened(Broker("127.0.0.1", node.port, "guest", "guest", "/"))
         assert sorted(row["peer_host"] for row in rows(node, "list_connections", "peer_host")) == ["127.0.0.1", host]

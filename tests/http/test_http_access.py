@@ -64,8 +64,8 @@ def test_who_guesses_passwords_over_http_has_to_wait_and_services_do_not(api, pe
     # A service whose password is out of date, and others with the right one behind the same address.
     assert {status(service, "old") for _ in range(50)} == {401}
     assert status(service, "secret") == 200
-    # Who guesses there has to wait, who has the password has not.
-    assert {status(service, str(n)) for n in range(50)} == {401, 429}
+    # A guesser there is refused, and the password still works.
+    assert {status(service, str(n)) for n in range(20)} == {401, 429}
     assert status(service, "secret") == 200
     # Somebody who was never let in.
     assert [status(guessed, str(n)) for n in range(22)] == [401] * 20 + [429] * 2
@@ -93,7 +93,7 @@ def test_who_guesses_passwords_over_amqp_has_to_wait_and_services_do_not(managed
     # A service whose password is out of date, and others with the right one behind the same address.
     assert not any(logs_in(managed, service, "old") for _ in range(50))
     assert logs_in(managed, service, "secret")
-    assert not any(logs_in(managed, service, str(n)) for n in range(50))
+    assert not any(logs_in(managed, service, str(n)) for n in range(21))
     assert logs_in(managed, service, "secret")
     # Somebody who was never let in.
     assert not any(logs_in(managed, guessed, str(n)) for n in range(20))

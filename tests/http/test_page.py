@@ -665,18 +665,20 @@ def test_other_sites_change_nothing(managed, api, pytestconfig):
     """A browser that remembers a password sends it for any site: what changes something must come from the page itself."""
     if pytestconfig.getoption("--server") != "leveret":
         pytest.skip("RabbitMQ does not look")
+    api.put("/users/proxied", {"password": "secret", "tags": "administrator"})
     for site in ("cross-site", "same-site"):
         answer = api.put("/vhosts/foreign", **{"Sec-Fetch-Site": site})
         assert answer.status == 403
-        assert api.get("/whoami", **{"Sec-Fetch-Site": site}).status == 200
+        assert api.user("proxied").get("/whoami", **{"Sec-Fetch-Site": site}).status == 200
     # Over plain HTTP to another machine browsers tell the page's address alone.
     for origin in ("http://evil.example", "null", f"http://127.0.0.1:{api.port + 1}"):
         assert api.put("/vhosts/foreign", Origin=origin).status == 403, origin
     assert api.get("/vhosts/foreign").status == 404
     assert api.put("/vhosts/own", Origin=f"http://127.0.0.1:{api.port}").status == 201
-    assert api.delete("/vhosts/own", Origin="https://behind.a.proxy", **{"X-Leveret-Page": "1"}).status == 204
+    assert api.user("proxied").delete("/vhosts/own", Origin="https://behind.a.proxy", **{"X-Leveret-Page": "1"}).status == 204
     assert api.put("/vhosts/own", **{"Sec-Fetch-Site": "same-origin"}).status == 201
     api.delete("/vhosts/own")
+    api.delete("/users/proxied")
 
 
 def test_the_page_says_what_browsers_may_do(managed, api, pytestconfig):

@@ -1,6 +1,7 @@
 """The ports that other hosts reach in a container of the image, for each way to name a plugin."""
 
 import os
+import re
 
 import pytest
 from pods import USER, pods
@@ -20,6 +21,53 @@ def container(pytestconfig, tmp_path):
 def published(container):
     container.await_start()
     return {port for port in PORTS if container.is_open(port)}
+
+
+def printed_login(container):
+    (login,) = re.findall(r"Created the user '(\w+)' with the password (\w{32})\n", container.log())
+    return login
+
+
+def status(container, user, password):
+    """The status of a login from another host."""
+    container.await_start()
+    return container.get(MANAGEMENT, "/api/whoami", login=f"{user}:{password}")[0]
+
+
+def test_without_credentials_a_password_is_made_and_printed_once(container):
+    container.start()
+    assert status(container, "guest", "guest") == status(container, "admin", "guest") == 401
+    user, password = printed_login(container)
+    assert container.log().count(password) == 1
+    container.connect(user, password).close()
+    container.stop()
+    container.start()
+    assert status(container, user, password) == 200 and "Created the user" not in container.log()
+
+
+@pytest.mark.parametrize(("variables", "login"), [
+    ({"USER": "guest", "PASS": "guest"}, ("guest", "guest")),
+    ({"PASS": "secret"}, ("guest", "secret")),
+    ({"USER": "app", "PASS": "secret"}, ("app", "secret")),
+])
+def test_given_credentials_work_from_other_hosts(container, variables, login):
+    container.environment |= {f"RABBITMQ_DEFAULT_{name}": value for name, value in variables.items()}
+    container.start()
+    assert status(container, *login) == 200 and "Created the user" not in container.log()
+
+
+def test_guest_of_an_older_volume_is_closed_unless_the_variables_name_its_password(container):
+    def restart(**variables):
+        container.stop()
+        container.environment = plain | {f"RABBITMQ_DEFAULT_{name}": value for name, value in variables.items()}
+        container.start()
+        return status(container, "guest", "guest")
+
+    plain = dict(container.environment)
+    container.environment |= {"RABBITMQ_DEFAULT_PASS": "guest"}
+    container.start()
+    assert status(container, "guest", "guest") == 200
+    assert [restart(), restart(USER="app", PASS="secret"), restart(PASS="secret"), restart(USER="guest", PASS="guest")] == [401, 401, 401, 200]
 
 
 def test_file_opens_its_plugins_and_their_dependencies(container):
@@ -58,7 +106,7 @@ def test_commands_on_a_running_node_switch_ports_and_outlast_a_restart(container
     assert published(container) == {STOMP, WEB_STOMP}
     container.run("rabbitmq-plugins enable rabbitmq_management rabbitmq_mqtt && rabbitmq-plugins disable rabbitmq_stomp")
     assert published(container) == {MANAGEMENT, MQTT}
-    assert container.get(MANAGEMENT, "/api/whoami", login="guest:guest")[0] == 200
+    assert container.get(MANAGEMENT, "/api/whoami", login=":".join(printed_login(container)))[0] == 200
     container.stop()
     container.start()
     assert published(container) == {MANAGEMENT, MQTT}

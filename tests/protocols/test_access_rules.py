@@ -12,7 +12,7 @@ import pytest
 from harness.access import NAMES, SERVICE_GRANTS, Denied, Site, Tenant, cells, expect_success, refusals_as_denied, service_answer
 from harness.authority import Authority
 from harness.cluster import ctl
-from harness.directory import PASSWORD, PATTERN, Directory
+from harness.directory import ALLOW_ALL, PASSWORD, PATTERN, Directory
 from harness.federation import until
 from harness.logins import KEY, encoded, service_settings, token, web_service
 from harness.management import Three
@@ -597,7 +597,7 @@ def test_delayed_will_of_a_backend_user_is_checked_only_when_it_is_due(external)
 def test_will_ends_with_its_entry_in_the_directory(launch, tmp_path, other_bind):
     settings = {"auth_backends.1": "internal", "auth_backends.2": "ldap", "auth_ldap.servers.1": "127.0.0.1", "auth_ldap.timeout": 60_000, **PATTERN}
     directory = Directory(tmp_path)
-    settings |= {"auth_ldap.port": directory.port, "auth_ldap.queries.vhost_access": '{exists, "${user_dn}"}'}
+    settings |= {**ALLOW_ALL, "auth_ldap.port": directory.port, "auth_ldap.queries.vhost_access": '{exists, "${user_dn}"}'}
     settings |= {f"auth_ldap.other_bind.{key}": value for key, value in other_bind.items()}
     with directory.running(), (node := start_with_protocols(launch, SETTINGS | settings)).server, Tenant(Site(node, node, user="ann")) as t:
         t.secret = PASSWORD
@@ -659,7 +659,7 @@ def test_doctor_warns_of_websockets_that_admit_guest_from_any_site(launch):
         found = json.loads(ctl(node.server, "doctor", "--formatter", "json", code=None))["findings"]
         return [json.dumps(it) for it in found if it["kind"] == "websocket_open" and it["severity"] == "warning"]
 
-    with (node := start_with_protocols(launch, {"web_mqtt.allow_origins.1": "https://app.example"})).server:
+    with (node := start_with_protocols(launch, {"web_mqtt.allow_origins.1": "https://app.example", "loopback_users": "none"})).server:
         (finding,) = findings()
         assert "web_stomp.allow_origins.1" in finding and "web_mqtt" not in finding
         ctl(node.server, "change_password", "guest", "another")

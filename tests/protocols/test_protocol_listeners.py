@@ -173,7 +173,7 @@ def test_bad_parameter_of_an_unused_protocol_keeps_only_its_ports_closed(launch,
 
 
 def test_anonymous_clients_connect_only_from_where_guest_may(launch):
-    settings = {f"{name}.proxy_protocol": "true" for name in ("mqtt", "stomp", "web_stomp")}
+    settings = {f"{name}.proxy_protocol": "true" for name in ("mqtt", "stomp", "web_stomp")} | {"leveret.proxy_protocol.trusted.1": "127.0.0.1"}
     node = launch("proxied", default_user="app", anonymous_login_user="app", **settings)
     ports = enable(node)
     with node.start():

@@ -1,6 +1,7 @@
 """The image's entry point and files, below SYS_PREFIX in a mount namespace. No container runtime takes part."""
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -58,11 +59,19 @@ class Container:
     def log(self):
         return (self.folder / "log").read_text(errors="replace")
 
-    def connect(self, user="guest", password="guest"):
+    def await_start(self):
         deadline = time.monotonic() + DEADLINE_S
         while "Server startup complete" not in self.log():
             assert self.process.poll() is None and time.monotonic() < deadline, self.log()
             time.sleep(0.02)
+
+    def printed_login(self):
+        self.await_start()
+        (login,) = re.findall(r"Created the user '(\w+)' with the password (\w{32})\n", self.log())
+        return login
+
+    def connect(self, user="guest", password="guest"):
+        self.await_start()
         return pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", self.port, credentials=pika.PlainCredentials(user, password)))
 
     def check_health(self):
@@ -117,7 +126,7 @@ def test_volume_of_leveret_server_opens_under_the_default_command(container):
 @pytest.mark.leveret_only
 def test_empty_volume_at_var_lib_leveret_gets_the_data(container):
     container.start("leveret")
-    container.connect().close()
+    container.connect(*container.printed_login()).close()
     assert (container.folder / "volume/journal").is_dir()
 
 

@@ -95,6 +95,10 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
         let lines: Vec<String> = nodes.map(|node| node.escape_debug().to_string()).collect();
         let _ = writeln!(out, "Initial members:\n  {}\n", lines.join("\n  "));
     }
+    let rules = super::login_rules::lines(&config);
+    if !rules.is_empty() {
+        let _ = writeln!(out, "Logins:\n  {}\n", rules.join("\n  "));
+    }
     check(&config, creates_cookie)?;
     if let Some(error) = trial.errors.first() {
         return Err(one_line(error));

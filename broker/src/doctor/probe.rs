@@ -6,6 +6,7 @@ use leveret_doctor::facts::Probe;
 use leveret_node::Node;
 use leveret_stats::{ListenerReport, Series};
 use leveret_storage::Location;
+use leveret_topology::{DEFAULT_PASSWORD, GUEST};
 use parking_lot::Mutex;
 
 use crate::status::certificates::certificate_ends;
@@ -76,7 +77,9 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Probe {
     let due_ms = waiting.map(|(_, ms)| ms.saturating_add(config.journal.sync_interval_ms));
     let certificates = certificate_ends(node).into_iter();
     let certificates: BTreeMap<_, _> = certificates.map(|(_, file, ends)| (file, ends)).collect();
-    let is_confined = config.access.loopback_users.iter().any(|u| u == "guest");
+    let has_default = node.topology().has_default_password(GUEST);
+    let password = if has_default { DEFAULT_PASSWORD } else { "" };
+    let is_confined = config.access.confines(GUEST, password.as_bytes());
     let open = listeners(node).into_iter();
     let open = open.filter(|listener| !is_confined && takes_remote_logins(listener));
     let backends = node

@@ -50,8 +50,8 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Service {
     service
 }
 
-/// The WebSocket listeners that admit every origin, if `guest` needs no secret there: it has its
-/// default password, or it is the user of anonymous clients.
+/// The WebSocket listeners that admit every origin, if `guest` need not be local and needs no
+/// secret there: it has its default password, or it is the user of anonymous clients.
 fn open_websockets(node: &Node) -> Vec<(String, String)> {
     let settings = node.sessions().protocols();
     let is_open = |protocol: Protocol| {
@@ -59,7 +59,8 @@ fn open_websockets(node: &Node) -> Vec<(String, String)> {
         let logins = settings.anonymous_login(protocol).into_iter();
         let mut logins = logins
             .chain([("guest", "guest")])
-            .filter(|login| login.0 == "guest");
+            .filter(|login| login.0 == "guest")
+            .filter(|(user, password)| !node.config().access.confines(user, password.as_bytes()));
         protocol.is_web()
             && (origins.is_empty() || origins.iter().any(|origin| origin == "*"))
             && logins.any(|(user, password)| {

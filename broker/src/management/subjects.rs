@@ -79,9 +79,11 @@ impl Metadata for NodeSubjects {
         Ok(serde_json::json!(preview))
     }
 
-    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String> {
+    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<Vec<String>, String> {
         let imported = self.node.definitions().import(file, vhost, Some(user))?;
-        self.wait(imported.durable).map_err(|refusal| refusal.text)
+        self.wait(imported.durable)
+            .map_err(|refusal| refusal.text)?;
+        Ok(imported.default_passwords)
     }
 
     fn check_parameter(&self, command: &Command, actor: &Actor<'_>) -> Result<(), Refusal> {

@@ -58,6 +58,7 @@ pub fn peer() -> Peer {
     Peer {
         peer: address,
         local: address,
+        locality: leveret_net::Locality::Local,
         tls: false,
         certificate_name: None,
         trusted: false,

@@ -228,21 +228,24 @@ impl Auth {
         let name =
             Dn::parse(&login.user).map_or_else(|| login.user.clone(), |dn| dn.throttle_key());
         let (host, name) = (&login.host, name.trim().to_lowercase());
-        if !host
-            .logins()
-            .guesses
-            .may_try(login.peer, &name, guess, host.now_ms())
-        {
-            return Err(Denial::Throttled);
-        }
-        let result = self.try_steps(&login).await;
-        // Guesses that ran in parallel may have reached the limit in the meantime.
         let attempt = (login.peer, name.as_str(), guess);
-        let counted = host
-            .logins()
-            .guesses
-            .verify(attempt, host.now_ms(), || result);
-        counted.unwrap_or(Err(Denial::Throttled))
+        let guesses = &host.logins().guesses;
+        // Returns whether the attempt was throttled.
+        let await_turn = || async {
+            let Some(turn) = guesses.take_turn(attempt, host.now_ms()) else {
+                return Ok(false);
+            };
+            tokio::time::sleep(turn.wait).await;
+            turn.may_verify.then_some(true).ok_or(Denial::Throttled)
+        };
+        let had_turn = await_turn().await?;
+        let result = self.try_steps(&login).await;
+        if !had_turn {
+            // Guesses that ran in parallel may have reached the limit in the meantime.
+            await_turn().await?;
+        }
+        guesses.record(attempt, result.is_ok(), host.now_ms());
+        result
     }
 
     /// Like [`Auth::log_in`], for a thread that may block.

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::bind::{BindError, listen, set_options};
 use crate::gate::Gate;
+use crate::locality::Locality;
 use crate::proxy::{self, canonical};
 use crate::stats::{ConnectionLimit, ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
@@ -30,8 +31,8 @@ pub struct Accepted {
     pub peer: SocketAddr,
     /// The address that the client connected to, likewise.
     pub local: SocketAddr,
-    /// The proxy's own address, when a PROXY header gave the others.
-    pub proxy: Option<SocketAddr>,
+    /// Whether the client is local, as far as the socket and its PROXY header show.
+    pub locality: Locality,
     /// The TLS session, if it is one.
     pub tls: Option<TlsInfo>,
     /// The connection counts as open until this is dropped.
@@ -373,18 +374,19 @@ async fn prepare(
     let limit = Duration::from_millis(net.tls_handshake_timeout_ms);
     set_options(&stream, &net.tcp)?;
     let socket_peer = canonical(socket_peer);
-    let (mut peer, mut local, mut proxy) = (socket_peer, canonical(stream.local_addr()?), None);
+    let mut peer = socket_peer;
+    let mut local = canonical(stream.local_addr()?);
+    let mut locality = Locality::of_address(peer.ip());
     if net.proxy_protocol {
         let trusted = &net.proxy_trusted;
         if !trusted.is_empty() && !trusted.iter().any(|net| net.contains(socket_peer.ip())) {
             return Err(Failure::NotTrusted);
         }
         let header = timeout(limit, proxy::read_header(&mut stream)).await;
-        let header = header.map_err(|_| Failure::Slow("the PROXY header", limit.as_millis()))?;
-        if let Some(addresses) = header? {
-            peer = canonical(addresses.source);
-            local = canonical(addresses.destination);
-            proxy = Some(socket_peer);
+        let header = header.map_err(|_| Failure::Slow("the PROXY header", limit.as_millis()))??;
+        locality = Locality::behind_proxy(socket_peer.ip(), header, net);
+        if let Some(addresses) = header {
+            (peer, local) = addresses.seen_through(socket_peer.ip());
         }
     }
     let (stream, tls) = match shared.tls.as_ref().filter(|_| tls) {
@@ -405,7 +407,7 @@ async fn prepare(
         stream,
         peer,
         local,
-        proxy,
+        locality,
         tls,
         slot,
     })

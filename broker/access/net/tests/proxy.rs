@@ -1,6 +1,7 @@
 //! Connections that begin with a PROXY header, and those that should and do not.
 
 use leveret_config::Config;
+use leveret_net::Locality;
 use leveret_net::proxy::V2_SIGNATURE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -27,7 +28,6 @@ async fn the_header_gives_the_addresses_and_leaves_the_rest() {
     let mut server = Server::start(&proxied(plain_config())).await;
     for header in [V1.to_vec(), v2()] {
         let mut client = server.tcp().await;
-        let socket = client.local_addr().unwrap();
         client
             .write_all(&[&header[..], b"AMQP\0\0\x09\x01"].concat())
             .await
@@ -35,7 +35,7 @@ async fn the_header_gives_the_addresses_and_leaves_the_rest() {
         let mut accepted = server.accepted().await;
         assert_eq!(accepted.peer, "192.0.2.1:56324".parse().unwrap());
         assert_eq!(accepted.local, "198.51.100.2:5672".parse().unwrap());
-        assert_eq!(accepted.proxy, Some(socket));
+        assert_eq!(accepted.locality, Locality::Proxied);
         let mut bytes = [0; 8];
         within(accepted.stream.read_exact(&mut bytes))
             .await
@@ -52,7 +52,8 @@ async fn a_connection_of_the_proxy_itself_keeps_its_addresses() {
         client.write_all(&header).await.unwrap();
         let accepted = server.accepted().await;
         assert_eq!(accepted.peer, client.local_addr().unwrap());
-        assert_eq!((accepted.local, accepted.proxy), (server.address, None));
+        assert_eq!(accepted.local, server.address);
+        assert_eq!(accepted.locality, Locality::Proxied);
     }
 }
 

@@ -30,7 +30,7 @@ async fn a_session() {
     hello(&mut accepted.stream).await;
     converse(&mut client, &mut accepted.stream).await;
     assert_eq!((accepted.peer, accepted.local), (address, server.address));
-    assert_eq!(accepted.proxy, None);
+    assert_eq!(accepted.locality, leveret_net::Locality::Local);
     assert!(matches!(accepted.stream, Stream::Tls(_)));
     let tls = accepted.tls.unwrap();
     assert_eq!(tls.version, "tlsv1.3");

@@ -114,7 +114,7 @@ pub use startup::start_standalone;
 pub use startup::unused::is_unused_store;
 pub use tools::backup::stream_import::{StreamImport, StreamImportError};
 pub use tools::calls::Calls;
-pub use tools::definitions::{Definitions, ImportError, Imported};
+pub use tools::definitions::{Definitions, ImportError, Imported, announce_default_password};
 pub use tools::event_exchange::{EventExchange, LogSink};
 pub use tools::{backup, messages};
 pub use wiring::node::Node;

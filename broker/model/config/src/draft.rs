@@ -5,6 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
 use crate::Config;
+use crate::access::GivenAccess;
 use crate::cluster::VERSIONS;
 use crate::{DefaultLimits, DefaultPolicy, DefaultUser, Protocol, TlsFileOptions, TlsVersion};
 
@@ -24,6 +25,8 @@ pub(crate) struct Draft {
     /// The revocation lists of all TLS endpoints.
     pub(crate) crl_sources: Vec<PathBuf>,
     pub(crate) lists_anonymous_mechanism: bool,
+    pub(crate) given_access: GivenAccess,
+    pub(crate) has_remote_default_user: bool,
     pub(crate) needs_password_pattern: bool,
     /// The given keys of RabbitMQ's trust store, which Leveret does not have.
     pub(crate) trust_store_keys: BTreeSet<&'static str>,
@@ -36,6 +39,9 @@ impl Draft {
         let config = &mut self.config;
         if config.event_exchange.vhost.is_empty() {
             config.event_exchange.vhost = config.access.default_vhost.clone();
+        }
+        if self.has_remote_default_user {
+            config.access.open_default_user(self.given_access);
         }
         config.auth.sso.enabled &= config.auth.http_accepts_tokens()
             && config

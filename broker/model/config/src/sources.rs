@@ -73,8 +73,8 @@ impl Config {
     ///
     /// # Errors
     /// As [`Self::for_server`].
-    /// Also fails if `RABBITMQ_CONFIG_FILE` names a missing file and no other
-    /// file sets more than `loopback_users`, because the node would start with the user `guest`.
+    /// Also fails if `RABBITMQ_CONFIG_FILE` names a missing file and the other files set only what
+    /// a container image does, because the node would start with the default user.
     pub fn for_rabbitmq_server(
         directory: &Path,
         variables: Variables,
@@ -125,15 +125,14 @@ impl Config {
                 "RABBITMQ_CONFIG_FILE = {}: there is no such file",
                 named.display()
             );
-            // The container image always sets `loopback_users`, to admit `guest` from any host.
-            let loopback_users = Key::single("loopback_users");
-            let all = &sources.settings.all;
-            match all.iter().all(|set| set.key.starts_with(&loopback_users)) {
-                true => sources.settings.problem("", missing),
-                false => sources
-                    .settings
-                    .warnings
-                    .push(format!("{missing}; starting with the other files")),
+            // RabbitMQ's image always sets the first, and Leveret's the second.
+            let of_images = ["loopback_users", "leveret.remote_default_user"].map(Key::dotted);
+            let is_of_image = |set: &Setting| of_images.iter().any(|key| set.key.starts_with(key));
+            if sources.settings.all.iter().all(is_of_image) {
+                sources.settings.problem("", missing);
+            } else {
+                let warning = format!("{missing}; starting with the other files");
+                sources.settings.warnings.push(warning);
             }
         }
 

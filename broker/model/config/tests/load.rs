@@ -261,6 +261,40 @@ fn lists_replace_their_default() {
 }
 
 #[test]
+fn remote_default_user_opens_the_default_password_only_by_name() {
+    // The user, whether its password is generated, and whether `guest` is confined with the default
+    // password and with another.
+    for (lines, expected) in [
+        ("", ("admin", true, true, true)),
+        ("loopback_users.other = false", ("admin", true, true, true)),
+        ("default_user = app", ("app", false, true, true)),
+        ("default_pass = secret", ("guest", false, true, false)),
+        (
+            "default_user = guest\ndefault_pass = guest",
+            ("guest", false, false, false),
+        ),
+        (
+            "default_pass = guest\nloopback_users.guest = true",
+            ("guest", false, true, true),
+        ),
+        (
+            "loopback_users.guest = false",
+            ("guest", false, false, false),
+        ),
+        ("loopback_users = none", ("guest", false, false, false)),
+    ] {
+        let access = from(&format!("leveret.remote_default_user = true\n{lines}")).access;
+        let found = (
+            access.default_user.as_str(),
+            access.generates_password,
+            access.confines("guest", b"guest"),
+            access.confines("guest", b"secret"),
+        );
+        assert_eq!(found, expected, "{lines}");
+    }
+}
+
+#[test]
 fn loopback_users() {
     assert_eq!(from("").access.loopback_users, ["guest"]);
     assert_eq!(
@@ -283,7 +317,7 @@ fn loopback_users() {
         from("loopback_users.my\\.user = true")
             .access
             .loopback_users,
-        ["my.user"]
+        ["guest", "my.user"]
     );
 }
 

@@ -46,7 +46,7 @@ pub use fields::queue::{ListedQueue, QueueContext};
 pub use fields::topology::{ListedBinding, ListedExchange, ListedVhost};
 pub use fields::{Cell, Form, Listed, Visitor, pid};
 pub use groups::GroupCondition;
-pub use login_throttle::Guesses;
+pub use login_throttle::{Attempt, Guesses, Turn};
 pub use logins::{LoginReport, Logins};
 pub use message_keys::KeyTotals;
 pub use protocol::ProtocolName;

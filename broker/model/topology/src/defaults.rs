@@ -1,8 +1,33 @@
 //! The initial contents of a new metadata store.
 
+use crate::Topology;
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::command::{Command, PutUser, PutVhost, SetPermissions};
 use crate::model::Name;
+
+/// The name of the built-in default user.
+pub const GUEST: &str = "guest";
+/// The password of the built-in default user, which everybody knows.
+pub const DEFAULT_PASSWORD: &str = "guest";
+
+impl Command {
+    /// The user to whom this command gives [`DEFAULT_PASSWORD`].
+    pub fn gives_default_password(&self) -> Option<&Name> {
+        let Command::PutUser(put) = self else {
+            return None;
+        };
+        let hash = put.password.as_ref()?;
+        hash.verify(DEFAULT_PASSWORD.as_bytes())
+            .then_some(&put.name)
+    }
+}
+
+impl Topology {
+    /// Whether this user exists and has [`DEFAULT_PASSWORD`].
+    pub fn has_default_password(&self, user: &str) -> bool {
+        self.authenticate(user, DEFAULT_PASSWORD.as_bytes()).is_ok()
+    }
+}
 
 /// The default vhost and user, as configured by RabbitMQ's `default_vhost`, `default_user`,
 /// `default_pass`, `default_user_tags` and `default_permissions`.
@@ -30,8 +55,8 @@ impl Default for DefaultContent {
     fn default() -> Self {
         DefaultContent {
             vhost: "/".to_owned(),
-            user: "guest".to_owned(),
-            password: "guest".to_owned(),
+            user: GUEST.to_owned(),
+            password: DEFAULT_PASSWORD.to_owned(),
             tags: vec!["administrator".to_owned()],
             configure: ".*".to_owned(),
             write: ".*".to_owned(),

@@ -76,7 +76,7 @@ pub use command::payloads::*;
 pub use command::{ChangeSession, Command, DelayChoices, QueueChoices};
 pub use compatibility::{Compatibility, QuorumRules};
 pub use dedup::{DedupBy, DedupRule};
-pub use defaults::DefaultContent;
+pub use defaults::{DEFAULT_PASSWORD, DefaultContent, GUEST};
 pub use definitions::{
     DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, OMITTED_FIELD,
     RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections, arguments_from_json, arguments_to_json,

@@ -207,7 +207,8 @@ pub(crate) struct Done {
     /// After [`QueueStep::Finish`]: the exchanges whose bindings were left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) missing_exchanges: Vec<String>,
-    /// After [`QueueStep::Note`]: a line for each part of the note that was left out.
+    /// After [`QueueStep::Note`]: a line for each part of the note that was left out. After
+    /// [`RestoreStep::Finish`]: a line for each user who has got the default password.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) remarks: Vec<String>,
     /// After [`PartStep::Finish`].

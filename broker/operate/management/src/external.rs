@@ -2,7 +2,7 @@
 //!
 //! A request waits for a backend as a task, so a slow backend occupies no thread and no permit.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::call::Call;
-use crate::login::{self, Caller, Credentials};
+use crate::login::{self, Caller, Credentials, Peer};
 use crate::reply::{Failure, Result};
 
 impl Host for Api {
@@ -87,21 +87,20 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<Credentials> {
 /// Logs a request in through the chain of backends.
 ///
 /// # Errors
-/// As [`login::log_in`].
+/// 401, or 429 after too many wrong passwords.
 pub(crate) async fn log_in(
     api: &Arc<Api>,
     auth: &Arc<Auth>,
-    credentials: Option<Credentials>,
-    peer: SocketAddr,
+    (name, password): Credentials,
+    peer: Peer,
     vhost: Option<String>,
 ) -> Result<Caller> {
-    let (name, password) = credentials.ok_or_else(login::failed)?;
     let login = Login {
         host: api.clone(),
         protocol: Protocol::Http,
         user: name.clone(),
         secret: Some(password.clone().into_bytes()),
-        peer: peer.ip().to_canonical(),
+        peer: peer.address.ip().to_canonical(),
         vhost,
         client_id: None,
         is_remote: true,
@@ -112,7 +111,7 @@ pub(crate) async fn log_in(
             login_name: name.clone(),
             password,
             tags: identity.tags().to_vec(),
-            peer,
+            peer: peer.address,
             identity: Some(Arc::new(identity)),
         }),
         Err(Denial::Throttled) => return Err(login::throttled()),

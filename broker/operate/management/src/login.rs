@@ -1,16 +1,18 @@
 //! Basic authentication, and authorization by RabbitMQ's user tags.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_auth::Identity;
+use leveret_net::Locality;
 use leveret_topology::{Actor, Topology, User};
 
 use crate::api::Api;
-use crate::reply::{Failure, Result};
+use crate::reply::{Failure, Result, blocking};
 use crate::text;
 
 /// The access that a route requires. Every user also needs a management tag.
@@ -32,6 +34,15 @@ pub enum Access {
     Policies,
     /// `policymaker` or `administrator`.
     GlobalParameters,
+}
+
+/// Where a request came from.
+#[derive(Debug, Clone, Copy)]
+pub struct Peer {
+    /// The client's address.
+    pub address: SocketAddr,
+    /// Whether the client is local.
+    pub locality: Locality,
 }
 
 /// An authenticated user.
@@ -149,29 +160,55 @@ pub fn throttled() -> Failure {
     Failure::new(429, "too_many_requests", reason)
 }
 
-/// Logs a request in as a stored user.
+/// Logs a request in as a stored user. A throttled request waits for its turn.
 ///
 /// # Errors
 /// 401, or 429 after too many wrong passwords.
-pub fn log_in(api: &Api, credentials: Option<Credentials>, peer: SocketAddr) -> Result<Caller> {
-    let (name, password) = credentials.ok_or_else(failed)?;
-    let from = peer.ip().to_canonical();
-    let verify = || {
-        let topology = api.metadata.topology();
-        let user = topology.authenticate(&name, password.as_bytes());
-        user.map(|user: &User| user.tags.iter().map(|tag| tag.to_string()).collect())
+pub async fn log_in(api: &Arc<Api>, credentials: Credentials, peer: Peer) -> Result<Caller> {
+    let (shared, (name, password)) = (Arc::clone(api), credentials.clone());
+    // One step asks the throttle and verifies, so that parallel guesses cannot all pass in between.
+    let first = blocking(move || {
+        let attempt = (peer.address.ip(), name.as_str(), password.as_bytes());
+        match shared
+            .node
+            .logins()
+            .guesses
+            .take_turn(attempt, shared.node.now_ms())
+        {
+            None => verify(&shared, (name, password), peer).map(ControlFlow::Break),
+            Some(turn) => Ok(ControlFlow::Continue(turn)),
+        }
+    });
+    let turn = match first.await? {
+        ControlFlow::Break(caller) => return Ok(caller),
+        ControlFlow::Continue(turn) => turn,
     };
-    let (guesses, tried) = (
-        &api.node.logins().guesses,
-        (from, &*name, password.as_bytes()),
-    );
-    let verified = guesses.verify(tried, api.node.now_ms(), verify);
-    let caller = verified.ok_or_else(throttled)?.map(|tags| Caller {
+    tokio::time::sleep(turn.wait).await;
+    if !turn.may_verify {
+        return Err(throttled());
+    }
+    let api = Arc::clone(api);
+    blocking(move || verify(&api, credentials, peer)).await
+}
+
+fn verify(api: &Api, (name, password): Credentials, peer: Peer) -> Result<Caller> {
+    let tags = |user: &User| user.tags.iter().map(|tag| tag.to_string()).collect();
+    let verified = api
+        .metadata
+        .topology()
+        .authenticate(&name, password.as_bytes())
+        .map(tags);
+    let attempt = (peer.address.ip(), name.as_str(), password.as_bytes());
+    api.node
+        .logins()
+        .guesses
+        .record(attempt, verified.is_ok(), api.node.now_ms());
+    let caller = verified.map(|tags| Caller {
         tags,
         name: name.clone(),
         login_name: name.clone(),
-        password: password.clone(),
-        peer,
+        password,
+        peer: peer.address,
         identity: None,
     });
     admit(api, &name, peer, caller)
@@ -184,35 +221,34 @@ pub fn log_in(api: &Api, credentials: Option<Credentials>, peer: SocketAddr) -> 
 pub fn admit(
     api: &Api,
     name: &str,
-    peer: SocketAddr,
+    Peer { address, locality }: Peer,
     caller: Result<Caller, String>,
 ) -> Result<Caller> {
-    let from = peer.ip().to_canonical();
     let name = caller
         .as_ref()
         .map_or(name, |caller| &caller.name)
         .to_owned();
+    let deny = |why: String, failure: Failure| {
+        tracing::warn!(peer = %address, "HTTP access denied: {why}");
+        Err(failure)
+    };
+    let access = &api.config().access;
     let caller = match caller {
-        Err(why) => {
-            tracing::warn!(%peer, "HTTP access denied: {why}");
-            Err(failed())
+        Err(why) => deny(why, failed()),
+        Ok(caller) if let Err(why) = locality.admit(access, &name, caller.password.as_bytes()) => {
+            deny(
+                why,
+                Failure::not_authorised("User can only log in via localhost"),
+            )
         }
-        Ok(_) if is_shut_out(api, &name, from) => Err(Failure::not_authorised(
-            "User can only log in via localhost",
-        )),
         Ok(caller) if !caller.is_management() => {
             Err(Failure::not_authorised("Not management user"))
         }
         Ok(caller) => Ok(caller),
     };
     let logins = api.node.logins();
-    logins.tried("http", from, &name, caller.is_ok());
+    logins.tried("http", address.ip().to_canonical(), &name, caller.is_ok());
     caller
-}
-
-fn is_shut_out(api: &Api, user: &str, from: IpAddr) -> bool {
-    let users = &api.config().access.loopback_users;
-    users.iter().any(|only| only == user) && !from.is_loopback()
 }
 
 /// Authorizes the caller for a route. `vhost` is the virtual host in the path, if any.

@@ -36,6 +36,16 @@ pub enum Reply {
     Created(String),
 }
 
+/// Runs `work` on a blocking thread.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    match leveret_host::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(_) => Err(Failure::new(500, "internal_server_error", "see the log")),
+    }
+}
+
 /// An error reply.
 #[derive(Debug)]
 pub struct Failure {

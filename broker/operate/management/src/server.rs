@@ -18,7 +18,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_audit::{Origin, Via};
 use leveret_config::{ApiRestrictions, ApiStatistics, CorsSettings, HttpConfig};
-use leveret_net::WorkTracker;
+use leveret_net::{Locality, WorkTracker};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -29,9 +29,9 @@ pub use crate::api::Api;
 use crate::call::Call;
 use crate::cors::AllowedOrigin;
 use crate::handlers::health;
-use crate::login::{self, Access, Caller, Credentials, check, log_in};
+use crate::login::{self, Access, Caller, Credentials, Peer, check, log_in};
 use crate::metrics::{self, Scope};
-use crate::reply::{Failure, empty, json_response};
+use crate::reply::{Failure, blocking, empty, json_response};
 use crate::routes::{ROUTES, Route};
 use crate::shares::{CONNECTIONS_MAX, Permit, Seat};
 use crate::{audit, external, openapi, page, restrictions, text};
@@ -151,7 +151,12 @@ impl Http {
             if let Some(uri) = without_last_slash(request.uri()) {
                 *request.uri_mut() = uri;
             }
-            request.extensions_mut().insert(Peer(peer));
+            let locality =
+                Locality::of_address(peer.ip()).with_request(request.headers(), &cors.origins);
+            request.extensions_mut().insert(Peer {
+                address: peer,
+                locality,
+            });
             request.extensions_mut().insert(statistics);
             request.extensions_mut().insert(Arc::clone(&seat));
             let response = crate::cors::serve(Arc::clone(&cors), router.clone(), request);
@@ -232,10 +237,6 @@ fn without_last_slash(uri: &Uri) -> Option<Uri> {
     let query = uri.query().map(|query| format!("?{query}"));
     format!("{path}{}", query.unwrap_or_default()).parse().ok()
 }
-
-/// Where a request came from.
-#[derive(Debug, Clone, Copy)]
-struct Peer(SocketAddr);
 
 fn allow(route: &Route) -> String {
     let mut methods = Vec::new();
@@ -337,13 +338,13 @@ async fn answer(
     let Some(op) = route.ops.iter().find(|op| op.method == method) else {
         return allowed(405);
     };
-    let Some(Peer(peer)) = request.extensions().get().copied() else {
+    let Some(peer) = request.extensions().get::<Peer>().copied() else {
         return empty(500);
     };
     let headers = request.headers().clone();
     let seat = request.extensions().get::<Arc<Seat>>().cloned();
     let reject = |user: &str, failure: Failure| {
-        let origin = Origin::new(Via::Http, user, peer);
+        let origin = Origin::new(Via::Http, user, peer.address);
         audit::rejected(&api, origin, (method, route.path, &params), &failure);
         failure.into_response()
     };
@@ -485,24 +486,17 @@ fn credentials(
 async fn enter(
     api: &Arc<Api>,
     credentials: Option<Credentials>,
-    peer: SocketAddr,
+    peer: Peer,
     access: Access,
     vhost: Option<String>,
     user: &mut String,
 ) -> Result<Caller, Failure> {
-    if let Some((name, _)) = &credentials {
-        leveret_auth::printable_name(name).clone_into(user);
-    }
-    let Some(auth) = api.node.auth() else {
-        let api = Arc::clone(api);
-        let work = move || {
-            let caller = log_in(&api, credentials, peer)?;
-            check(&caller, access, vhost.as_deref(), &api.metadata.topology())?;
-            Ok(caller)
-        };
-        return blocking(work).await;
+    let credentials = credentials.ok_or_else(login::failed)?;
+    leveret_auth::printable_name(&credentials.0).clone_into(user);
+    let caller = match api.node.auth() {
+        Some(auth) => external::log_in(api, auth, credentials, peer, vhost.clone()).await?,
+        None => log_in(api, credentials, peer).await?,
     };
-    let caller = external::log_in(api, auth, credentials, peer, vhost.clone()).await?;
     user.clone_from(&caller.name);
     loop {
         let (shared, user, vhost) = (Arc::clone(api), caller.clone(), vhost.clone());
@@ -512,16 +506,6 @@ async fn enter(
             return checked.map(|()| caller);
         }
         external::resolve(api, &caller).await?;
-    }
-}
-
-/// Runs `work` on a blocking thread.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    match leveret_host::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(_) => Err(Failure::new(500, "internal_server_error", "see the log")),
     }
 }
 
@@ -544,7 +528,7 @@ async fn admit(
     access: Access,
     basic_allowed: Result<(), Failure>,
 ) -> Result<Caller, Failure> {
-    let Some(Peer(peer)) = request.extensions.get().copied() else {
+    let Some(peer) = request.extensions.get::<Peer>().copied() else {
         return Err(Failure::new(
             500,
             "internal_server_error",

@@ -65,8 +65,9 @@ pub trait Metadata: Send + Sync {
     /// What a command that sets or deletes a policy would do, in the API's format.
     fn preview_policy(&self, command: &Command) -> Result<Value, Refusal>;
     /// Imports definitions, whole or into one virtual host. `user` gets all permissions in new
-    /// virtual hosts. On an error, the objects before the refused one are imported.
-    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String>;
+    /// virtual hosts. On an error, the objects before the refused one are imported. Returns a line
+    /// for each user who has got the default password.
+    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<Vec<String>, String>;
     /// Checks that a user may set a parameter. A shovel must be valid, and the user must have
     /// access to the virtual hosts that it names.
     fn check_parameter(&self, command: &Command, actor: &Actor<'_>) -> Result<(), Refusal>;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use leveret_net::Locality;
 use leveret_node::Node;
 use leveret_node::session::Peer;
 use tokio::io::DuplexStream;
@@ -43,6 +44,8 @@ pub fn dial(
     let peer = Peer {
         peer,
         local: local.unwrap_or(peer),
+        // The HTTP API has already checked the locality of its caller.
+        locality: Locality::Local,
         tls: false,
         certificate_name: None,
         trusted,

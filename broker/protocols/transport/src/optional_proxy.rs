@@ -2,11 +2,12 @@
 //!
 //! The packaged HAProxy configuration sends a header, and other clients of the same port do not. A
 //! header from a network in `leveret.proxy_protocol.trusted` gives the connection its addresses.
-//! Any other header is skipped, and the socket's addresses hold.
+//! Any other header is skipped, and the socket's addresses hold, but the client is not local.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_config::NetConfig;
+use leveret_net::Locality;
 use leveret_net::proxy::{self, V2_SIGNATURE};
 use leveret_node::session::Peer;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -33,6 +34,7 @@ pub(super) async fn read(
         )
         .ok()?;
     let proxy = peer.peer.ip();
+    peer.locality = Locality::behind_proxy(proxy, header, net);
     if !net
         .proxy_trusted
         .iter()

@@ -70,6 +70,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
     let mut peer = Peer {
         peer: accepted.peer,
         local: accepted.local,
+        locality: accepted.locality,
         tls: accepted.tls.is_some(),
         certificate_name: certificate.and_then(|it| it.login_name.clone()),
         trusted: false,
@@ -115,6 +116,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
             stream,
             protocol,
             node.sessions().protocols(),
+            &mut peer.locality,
         ));
         match tokio::time::timeout(limit, request)
             .await

@@ -36,9 +36,9 @@ pub fn import(node: &Node, request: &Request) -> Result {
         .into());
     };
     let mut text = "Successfully imported definitions.".to_owned();
-    for warning in warnings {
+    for warning in imported.default_passwords.iter().chain(&warnings) {
         text.push_str("\nWarning: ");
-        text.push_str(&leveret_ctl::format::escaped(&warning));
+        text.push_str(&leveret_ctl::format::escaped(warning));
     }
     Ok(Handled {
         durable: imported.durable,

@@ -1,15 +1,16 @@
 //! The start of a session: the login, and the opening of a virtual host.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use leveret_net::ConnectionSlot;
+use leveret_net::{ConnectionSlot, Locality};
 use leveret_protocol::ReplyCode;
-use leveret_stats::ProtocolName;
-use leveret_topology::{Actor, INTERNAL_USER, Name, Topology};
+use leveret_stats::{ProtocolName, Turn};
+use leveret_topology::{Actor, GUEST, INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, RefusedStep, events};
 use crate::clients::connections::{Fact, Traffic, listener_of};
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
 use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
@@ -19,6 +20,8 @@ pub struct Peer {
     pub peer: SocketAddr,
     /// The broker's address.
     pub local: SocketAddr,
+    /// Whether the client is local.
+    pub locality: Locality,
     /// The connection uses TLS.
     pub tls: bool,
     /// The name in the client's certificate, for SASL EXTERNAL.
@@ -119,6 +122,8 @@ pub(super) struct Opening {
     /// The user that has logged in, and the mechanism.
     pub login: Option<(Name, &'static str)>,
     pub facts: Vec<Fact>,
+    /// The turn that the login throttle has given to a login that waits.
+    pub turn: Option<Turn>,
 }
 
 impl ClientSession {
@@ -180,17 +185,21 @@ impl ClientSession {
             .protocols()
             .anonymous_login(listener_of(opening.protocol));
         let (user, password) = login.ok_or("anonymous logins are turned off")?;
-        let is_confined = self
-            .base
-            .config
-            .access
-            .loopback_users
-            .iter()
-            .any(|it| it == "guest");
-        if is_confined && !opening.peer.peer.ip().is_loopback() {
+        if self.check_locality(GUEST, password.as_bytes()).is_err() {
             return Err("anonymous clients, like user 'guest', can only connect via localhost");
         }
         Ok((user.to_owned(), password.to_owned()))
+    }
+
+    /// Checks that the client is local, if a login with this name and password must be.
+    ///
+    /// # Errors
+    /// The reason for the log.
+    pub fn check_locality(&self, user: &str, password: &[u8]) -> Result<(), String> {
+        let locality = self
+            .peer()
+            .map_or(Locality::OtherHost, |peer| peer.locality);
+        locality.admit(&self.base.config.access, user, password)
     }
 
     /// Whether the login may carry a token, which is much longer than a password.
@@ -268,16 +277,16 @@ impl ClientSession {
             Ok((user.to_owned(), true))
         } else if self.external.is_some() {
             self.log_in_externally(user, secret)?
+        } else if let Some(password) = secret.filter(|_| !peer.within) {
+            self.log_in_throttled(peer.peer.ip(), user, password)?
         } else {
             self.log_in_stored_user(user, secret)
         };
-        let loopback_users = &self.base.config.access.loopback_users;
         Ok(match known {
-            Ok((user, _)) if loopback_users.contains(&user) && !peer.peer.ip().is_loopback() => {
-                let why = format!("user '{user}' can only connect via localhost");
-                (user, Err(why))
+            Ok((user, impersonator)) => {
+                let admitted = self.check_locality(&user, secret.unwrap_or_default());
+                (user, admitted.map(|()| impersonator))
             }
-            Ok((user, impersonator)) => (user, Ok(impersonator)),
             Err(why) => (leveret_auth::printable_name(user).to_owned(), Err(why)),
         })
     }
@@ -290,7 +299,7 @@ impl ClientSession {
     ) -> Result<(String, bool), String> {
         let topology = self.base.topology();
         if let Some(password) = password {
-            self.authenticate(&topology, user, password)?;
+            topology.authenticate(user, password)?;
         }
         match topology.user(user) {
             Some(found) if user != INTERNAL_USER => {
@@ -300,21 +309,56 @@ impl ClientSession {
         }
     }
 
-    /// Verifies a password. For a socket connection, fails without checking if its address has
-    /// tried too many passwords.
-    fn authenticate(&self, topology: &Topology, user: &str, password: &[u8]) -> Result<(), String> {
-        let verify = || topology.authenticate(user, password).map(|_| ());
-        let Some(peer) = self.peer().filter(|peer| !peer.within) else {
-            return verify();
-        };
-        let (base, from) = (&self.base, peer.peer.ip());
-        let guesses = &base.logins().guesses;
-        let verified = guesses.verify((from, user, password), base.now_ms(), verify);
-        verified.unwrap_or_else(|| {
-            Err(format!(
-                "user '{user}' - too many different passwords were tried from this address, wait"
-            ))
-        })
+    /// Like [`ClientSession::log_in_stored_user`], under the login throttle, which can suspend the
+    /// handler.
+    fn log_in_throttled(
+        &mut self,
+        from: IpAddr,
+        user: &str,
+        password: &[u8],
+    ) -> Result<Result<(String, bool), String>, Fault> {
+        let attempt = (from, user, password);
+        let mut turn = self
+            .opening
+            .as_mut()
+            .and_then(|opening| opening.turn.take());
+        if turn.is_none() {
+            turn = self
+                .base
+                .logins()
+                .guesses
+                .take_turn(attempt, self.base.now_ms());
+            if let Some(turn) = turn.filter(|turn| !turn.wait.is_zero()) {
+                return Err(self.wait_for_turn(turn));
+            }
+        }
+        if turn.is_some_and(|turn| !turn.may_verify) {
+            return Ok(Err(format!(
+                "user '{user}' - {}",
+                leveret_auth::Denial::Throttled
+            )));
+        }
+        let known = self.log_in_stored_user(user, Some(password));
+        self.base
+            .logins()
+            .guesses
+            .record(attempt, known.is_ok(), self.base.now_ms());
+        Ok(known)
+    }
+
+    /// Suspends the handler until its `turn`.
+    fn wait_for_turn(&mut self, turn: Turn) -> Fault {
+        if let Some(opening) = &mut self.opening {
+            opening.turn = Some(turn);
+        }
+        // After a wait of this kind the handler reads the metadata again.
+        let reply = PendingReply::new(Question::Metadata, Arc::clone(&self.outbox));
+        self.asked.push(Arc::clone(&reply));
+        leveret_host::spawn(async move {
+            tokio::time::sleep(turn.wait).await;
+            reply.answer(Answer::Ended);
+        });
+        Fault::wait()
     }
 
     /// Opens a virtual host after the login, and registers the connection. The protocol must

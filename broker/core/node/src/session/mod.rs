@@ -263,6 +263,7 @@ impl ClientSession {
                 certificate_client_id: None,
                 slot: None,
                 facts: Vec::new(),
+                turn: None,
             })),
             ..Self::with_principal(parts, outbox, parts.new_owner(), Principal::default())
         }

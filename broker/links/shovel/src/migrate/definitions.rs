@@ -6,7 +6,7 @@ use leveret_topology::{ExchangePlugin, ExchangeType, setting, takes_queue_argume
 use serde_json::{Map, Value};
 
 use super::http::{Http, quote};
-use super::{queues, text};
+use super::{default_passwords, queues, text};
 
 /// The parameter components that are imported.
 const COMPONENTS: &[&str] = &["federation-upstream-set", "operator_policy", "vhost-limits"];
@@ -42,12 +42,13 @@ fn key(item: &Value, name: &str) -> (String, String) {
 }
 
 impl Definitions {
-    /// Fetches the source's definitions.
+    /// Fetches the source's definitions, for an import at `destination`.
     ///
     /// # Errors
     /// The source is unreachable or refuses the request.
     pub async fn fetch(
         source: &Http,
+        destination: &Http,
         vhost: Option<&str>,
         with_streams: bool,
     ) -> Result<Definitions, String> {
@@ -55,7 +56,11 @@ impl Definitions {
             Some(vhost) => format!("/definitions/{}", quote(vhost)),
             None => "/definitions".to_owned(),
         };
-        Ok(Definitions::of(source.get(&path).await?, with_streams))
+        let mut definitions = Definitions::of(source.get(&path).await?, with_streams);
+        let remarks = default_passwords::hold_back(&mut definitions.value, destination).await;
+        // They come first, because later remarks may be only counted.
+        definitions.remarks.splice(..0, remarks);
+        Ok(definitions)
     }
 
     fn of(mut value: Value, with_streams: bool) -> Definitions {

@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods, reason = "a command-line tool")]
 
 mod address;
+mod default_passwords;
 mod definitions;
 mod dry_run;
 mod headers;
@@ -178,7 +179,8 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
         found.into_iter().partition(|queue| queue.why_not.is_none());
     let mut streams = Streams::take(&source, &destination, &mut skipped).await?;
     let copied = streams.as_ref().map_or(&[][..], |streams| &streams.list);
-    let exported = Definitions::fetch(&source, vhost.as_deref(), streams.is_some()).await?;
+    let exported =
+        Definitions::fetch(&source, &destination, vhost.as_deref(), streams.is_some()).await?;
     print_plan(&exported, &queues, &skipped);
     if !copied.is_empty() {
         println!("Streams: {}, copied with their offsets.", copied.len());

@@ -1,5 +1,7 @@
 //! Users, the first start, and authentication.
 
+use leveret_topology::GUEST;
+
 use super::KeySpec;
 use crate::Mechanism;
 use crate::draft::Draft;
@@ -33,24 +35,30 @@ pub(super) const KEYS: &[KeySpec] = &[
         ),
         "`PLAIN`, `AMQPLAIN`, `EXTERNAL` or `ANONYMOUS`, in the order they are offered. `ANONYMOUS` is offered only over AMQP 1.0.",
     ),
-    KeySpec::list(
+    KeySpec::used(
         "loopback_users.$user",
         "guest",
-        (
-            |c| c.access.loopback_users.clear(),
-            Kind::NamedFlag(|c, user, on| {
-                if on {
-                    c.access.loopback_users.push(user.to_owned());
-                }
-            }),
-        ),
-        "Users that may only log in from a loopback address. Naming any, with `true` or `false`, replaces the list.",
+        Kind::NamedFlag(|c, user, on| {
+            c.given_access.guest_confinement |= user == GUEST;
+            c.access.loopback_users.retain(|listed| listed != user);
+            c.access.loopback_users.extend(on.then(|| user.to_owned()));
+        }),
+        "`true` admits a user only as a [local client](../operate/access.md#local-clients). `guest` stays listed until it is named with `false`.",
     ),
     KeySpec::used(
         "loopback_users",
         "",
-        Kind::Choice(&[("none", |c| c.access.loopback_users.clear())]),
+        Kind::Choice(&[("none", |c| {
+            c.given_access.guest_confinement = true;
+            c.access.loopback_users.clear();
+        })]),
         "Everyone may log in from everywhere.",
+    ),
+    KeySpec::used(
+        "leveret.remote_default_user",
+        "false",
+        Kind::Flag(|c, on| c.has_remote_default_user = on),
+        "Gives an empty node a user for other hosts, as [the image](../start/containers.md#the-first-user) does.",
     ),
     KeySpec::used(
         "default_vhost",
@@ -61,13 +69,19 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "default_user",
         "guest",
-        Kind::Text(|c, text| c.access.default_user = text),
+        Kind::Text(|c, text| {
+            c.given_access.credentials = true;
+            c.access.default_user = text;
+        }),
         "The user that is made on an empty node.",
     ),
     KeySpec::used(
         "default_pass",
         "guest",
-        Kind::Text(|c, text| c.access.default_pass = text),
+        Kind::Text(|c, text| {
+            c.given_access.credentials = true;
+            c.access.default_pass = text;
+        }),
         "That user's password. `$(<file)` reads it from a file.",
     ),
     KeySpec::list(

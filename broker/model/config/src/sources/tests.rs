@@ -176,7 +176,7 @@ fn classic_file_gives_the_same_settings() {
     assert_eq!(listeners, ["5673", "127.0.0.1:5674", "[::1]:5675"]);
     assert_eq!(config.net.tcp.backlog, 7);
     assert_eq!(config.tls.limits.suites().len(), 6);
-    assert_eq!(config.access.loopback_users, ["a.b"]);
+    assert_eq!(config.access.loopback_users, ["guest", "a.b"]);
     assert!(config.access.default_user_tags.is_empty());
     assert_eq!(config.access.default_permissions.write, "w");
     assert_eq!(config.access.mechanisms, [Mechanism::Plain]);
@@ -393,20 +393,20 @@ fn absolute_limit_beats_relative_with_a_warning() {
     assert_eq!(config.warnings.len(), 2);
 }
 
-const IMAGE_DEFAULTS: (&str, &str) = ("conf.d/10-defaults.conf", "loopback_users.guest = false");
+const IMAGE_DEFAULTS: (&str, &str) = (
+    "conf.d/10-defaults.conf",
+    "leveret.remote_default_user = true",
+);
 
 #[test]
 fn main_file_elsewhere_excludes_the_default_additional_files() {
-    let files = [
-        IMAGE_DEFAULTS,
-        ("own/a.conf", "loopback_users.guest = true"),
-    ];
+    let files = [IMAGE_DEFAULTS, ("own/a.conf", "heartbeat = 1")];
     let loaded = load(&files, &[("RABBITMQ_CONFIG_FILE", "DIR/own/a")]).unwrap();
-    assert_eq!(loaded.access.loopback_users, ["guest"]);
+    assert_eq!(loaded.access.default_user, "guest");
 }
 
 #[test]
-fn loopback_users_alone_do_not_replace_a_missing_main_file() {
+fn image_defaults_alone_do_not_replace_a_missing_main_file() {
     let error = load(&[IMAGE_DEFAULTS], &[("RABBITMQ_CONFIG_FILE", "DIR/typo")]).unwrap_err();
     assert!(error.contains("DIR/typo: there is no such file"), "{error}");
 }

@@ -14,8 +14,8 @@ use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
-    Command, DeclareQueue, DeleteUser, Name, QueueInfo, QueueType, RestoreHold, Topology, VHost,
-    setting,
+    Command, DeclareQueue, DeleteUser, GUEST, Name, QueueInfo, QueueType, RestoreHold, Topology,
+    VHost, setting,
 };
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +63,7 @@ pub(super) fn run(
             done.is_filled = begin(node, id, is_filled, body_bytes_max)?;
             node.extension::<Neighbours>().clear();
         }
-        (RestoreStep::Finish(commands), Some(_)) => finish(node, id, &commands)?,
+        (RestoreStep::Finish(commands), Some(_)) => done.remarks = finish(node, id, &commands)?,
         (_, None | Some(true)) => {
             return Err(refused(
                 "another command has finished or replaced this restore",
@@ -360,7 +360,9 @@ fn set_offset(node: &Node, name: QueueName, next_offset: u64) -> Result<(), Fail
     Ok(())
 }
 
-fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failure> {
+/// Returns a line for each user who has got the default password.
+fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<Vec<String>, Failure> {
+    let mut remarks = Vec::new();
     // Restoring one virtual host changes no existing user.
     let mut kept: BTreeSet<Name> = BTreeSet::new();
     if id.vhost.is_some() {
@@ -375,6 +377,11 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
         }
         let user = user_of(command).filter(|_| vhost_of(command).is_none());
         if !user.is_some_and(|user| kept.contains(user)) {
+            if let Some(user) = command.gives_default_password()
+                && !node.topology().has_default_password(user)
+            {
+                remarks.push(leveret_node::announce_default_password(user));
+            }
             apply(node, command)?;
         }
     }
@@ -392,7 +399,8 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
         notes::skip_lost_offsets(node, &queues.unwrap_or_default())?;
         release(node, &vhost)?;
     }
-    apply(node, &Command::ClearRestoreMarker)
+    apply(node, &Command::ClearRestoreMarker)?;
+    Ok(remarks)
 }
 
 /// Releases a virtual host's queues. A released queue passes on its expired and overdue messages at
@@ -415,13 +423,11 @@ fn release(node: &Node, vhost: &Name) -> Result<(), Failure> {
 /// Deletes the target's `guest` if the backup lacks it and its password is still `guest`. The
 /// restored broker would otherwise be more open than the source.
 fn remove_default_user(node: &Node, commands: &[Command]) -> Result<(), Failure> {
-    const GUEST: &str = "guest";
     let is_in_backup = commands
         .iter()
         .filter_map(user_of)
         .any(|user| user == GUEST);
-    let has_default_password = node.topology().authenticate(GUEST, b"guest").is_ok();
-    if is_in_backup || !has_default_password {
+    if is_in_backup || !node.topology().has_default_password(GUEST) {
         return Ok(());
     }
     let name = GUEST.into();

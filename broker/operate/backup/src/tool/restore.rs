@@ -91,7 +91,13 @@ impl Restore {
             with_retries(progress, |progress| self.fill(progress))?;
         }
         let finish = RestoreStep::Finish(self.contents.late.clone());
-        self.call(finish, &[]).map(drop)
+        for remark in self.call(finish, &[])?.remarks {
+            progress.error(&format!(
+                "Warning: {}.",
+                leveret_ctl::format::escaped(&remark)
+            ));
+        }
+        Ok(())
     }
 
     /// Creates the queues and sends the messages that they lack.

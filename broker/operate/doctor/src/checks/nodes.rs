@@ -414,7 +414,7 @@ fn open_websockets(facts: &Facts, node: &Node) -> Option<Finding> {
         .because(format!(
             "It accepts WebSockets of every origin on {listeners}, and guest needs no secret."
         ))
-        .because("A browser on its host connects from loopback.".to_owned())
+        .because("loopback_users does not include guest.".to_owned())
         .fix(
             format!(
                 "Set {} to the origin of your own pages, such as https://app.example, and restart \

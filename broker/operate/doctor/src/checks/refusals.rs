@@ -135,8 +135,8 @@ fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
         ),
         Step::Login if user == "guest" => (
             "Logins",
-            "By default, guest can log in only from the node's own host. Correct its password, or \
-             give the client another user with add_user.",
+            "By default, guest can log in only directly from the node's own host. Correct its \
+             password, or give the client another user with add_user.",
             ctl("list_users", None, &[]),
         ),
         Step::Login => (

@@ -14,7 +14,7 @@ export function definitions() {
     const [chosen] = file.files;
     const where = session.vhost ? `the virtual host ${session.vhost}` : "the whole cluster";
     if (!await sure(`Import ${chosen.name} into ${where}? Objects with the same name are replaced, and the others are kept.`, "Import it")) return undefined;
-    return attempt(() => post(inVhost("definitions"), chosen), "Imported.");
+    return attempt(() => post(inVhost("definitions"), chosen), (answer) => ["Imported.", ...answer?.warnings ?? []].join(" Warning: "));
   };
   const element = h("div", {},
     h("section", {}, h("h2", {}, "Export"),

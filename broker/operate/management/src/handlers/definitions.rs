@@ -94,11 +94,15 @@ pub fn import(call: &Call) -> Result {
         check_one_vhost(&text, vhost)?;
     }
     crate::restrictions::check_import(&call.api.config().restrictions.api, &text, vhost)?;
-    call.api
+    let warnings = call
+        .api
         .metadata
         .import(body, vhost, &call.caller.name)
         .map_err(Failure::bad_request)?;
-    Ok(Reply::Done)
+    if warnings.is_empty() {
+        return Ok(Reply::Done);
+    }
+    Ok(Reply::Json(serde_json::json!({ "warnings": warnings })))
 }
 
 #[cfg(test)]

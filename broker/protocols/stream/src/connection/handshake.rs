@@ -148,14 +148,11 @@ impl Connection {
             return Err(Error::Fatal(Code::SASL_MECHANISM_NOT_SUPPORTED, reason));
         };
         let credentials = credentials(mechanism, data);
-        let is_remote = self
-            .client
-            .peer()
-            .is_some_and(|peer| !peer.peer.ip().is_loopback());
-        let confined = &self.client.config().access.loopback_users;
         let code = match &credentials {
             Credentials::Malformed => Code::SASL_ERROR,
-            Credentials::Secret(user, _) if is_remote && confined.contains(user) => {
+            Credentials::Secret(user, secret)
+                if self.client.check_locality(user, secret).is_err() =>
+            {
                 Code::AUTHENTICATION_FAILURE_LOOPBACK
             }
             _ => Code::AUTHENTICATION_FAILURE,

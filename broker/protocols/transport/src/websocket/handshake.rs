@@ -5,6 +5,7 @@ use std::io;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_config::{Protocol, ProtocolSettings, Protocols};
+use leveret_net::Locality;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, Response, create_response, write_response};
@@ -22,16 +23,20 @@ fn bad_request(why: impl ToString) -> Refusal {
     (StatusCode::BAD_REQUEST, why.to_string())
 }
 
-/// Answers the request. Returns the WebSocket, and the request's user and password.
+/// Answers the request, and narrows the connection's `locality` by its headers. Returns the
+/// WebSocket, and the request's user and password.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     protocol: Protocol,
     settings: &Protocols,
+    locality: &mut Locality,
 ) -> io::Result<(WebSocket<S>, Option<(String, Vec<u8>)>)> {
     let (service, is_stomp) = (settings.of(protocol), protocol == Protocol::WebStomp);
     let request = read_request(&mut stream).await;
-    let checked = request
-        .and_then(|request| Ok((respond(&request, service, protocol)?, basic_login(&request))));
+    let checked = request.and_then(|request| {
+        *locality = locality.with_request(request.headers(), &service.origins);
+        Ok((respond(&request, service, protocol)?, basic_login(&request)))
+    });
     let (response, login) = match checked {
         Ok(checked) => checked,
         Err((status, why)) => {

@@ -55,14 +55,14 @@ impl PasswordRules {
     }
 
     /// Checks the password of the user that an empty node creates. The built-in `guest` is exempt
-    /// while it can log in only from loopback.
+    /// while it can log in only from loopback, and so is a generated password.
     pub(super) fn check_default_user(&self, access: &AccessConfig) -> Result<(), String> {
         let built_in = AccessConfig::default();
         let is_exempt = access.default_user == built_in.default_user
             && access.default_pass == built_in.default_pass
             && access.loopback_users.contains(&access.default_user);
         match self.check(&access.default_pass) {
-            Err(reason) if !is_exempt => Err(format!(
+            Err(reason) if !is_exempt && !access.generates_password => Err(format!(
                 "`default_pass` is refused by `credential_validator`: {reason}"
             )),
             _ => Ok(()),

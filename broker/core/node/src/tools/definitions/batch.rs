@@ -11,7 +11,7 @@ use leveret_replication::proposals::BATCH_COMMANDS_MAX;
 use leveret_topology::{Command, ImportStep, PutUser, Refusal};
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
-use super::{ImportError, Imported};
+use super::{ImportError, Imported, WARNINGS_MAX, announce_default_password};
 use crate::clients::pending_reply::Proposed;
 use crate::{Base, MetadataLog};
 
@@ -106,6 +106,14 @@ impl<'a> Import<'a> {
         {
             self.unbound.push((step, refusal));
             return Ok(());
+        }
+        if let Some(user) = step.command.gives_default_password()
+            && !topology.has_default_password(user)
+            && self.imported.default_passwords.len() < WARNINGS_MAX
+        {
+            self.imported
+                .default_passwords
+                .push(announce_default_password(user));
         }
         let matches = step.estimated_matches(&topology);
         drop(topology);

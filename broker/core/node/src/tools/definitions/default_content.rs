@@ -1,6 +1,8 @@
 //! The default virtual host and user that an empty node or a new cluster gets.
 
-use leveret_topology::{Command, DefaultContent, PasswordHash, PutUser, Topology};
+use std::io::Write;
+
+use leveret_topology::{Command, DefaultContent, PasswordHash, PutUser, Topology, User};
 
 use crate::base::random;
 use crate::base::start_error::refused;
@@ -18,13 +20,31 @@ impl Definitions {
             && topology.users().all(|user| is_default(&user.name))
     }
 
-    /// The commands that create the default virtual host and user.
+    /// The commands that create the default virtual host and user. Prints a generated password, so
+    /// the caller must submit them.
     pub(crate) fn default_content(&self) -> Result<Vec<Command>, StartError> {
+        let access = &self.base.config.access;
+        let user = &access.default_user;
+        if !access.generates_password || self.base.topology().user(user).is_some() {
+            return self.default_content_with(&access.default_pass);
+        }
+        let password = format!("{:032x}", u128::from_le_bytes(random::bytes()));
+        // Not in the log, whose lines also go to files, to syslog and to clients. The password is
+        // printed before it is stored, so that no crash leaves a user whom nobody can log in as.
+        let _ = writeln!(
+            std::io::stderr(),
+            "Created the user '{user}' with the password {password}\n\
+             This is shown only once. `rabbitmqctl change_password {user}` sets another."
+        );
+        self.default_content_with(&password)
+    }
+
+    fn default_content_with(&self, password: &str) -> Result<Vec<Command>, StartError> {
         let access = &self.base.config.access;
         let content = DefaultContent {
             vhost: access.default_vhost.clone(),
             user: access.default_user.clone(),
-            password: access.default_pass.clone(),
+            password: password.to_owned(),
             tags: access.default_user_tags.clone(),
             configure: access.default_permissions.configure.clone(),
             write: access.default_permissions.write.clone(),
@@ -68,15 +88,12 @@ impl Definitions {
     /// and virtual host. Erasing such a node loses nothing.
     pub(crate) fn has_only_default_content(&self) -> bool {
         let access = &self.base.config.access;
-        let configured = self.default_content().unwrap_or_default();
+        let configured = self
+            .default_content_with(&access.default_pass)
+            .unwrap_or_default();
+        let password = Some(access.default_pass.as_str()).filter(|_| !access.generates_password);
         let topology = self.base.topology();
-        is_built_in(&topology)
-            || is_made_by(
-                &topology,
-                &access.default_user,
-                &access.default_pass,
-                &configured,
-            )
+        is_built_in(&topology) || is_made_by(&topology, &access.default_user, password, &configured)
     }
 }
 
@@ -85,7 +102,12 @@ pub(crate) fn is_built_in(topology: &Topology) -> bool {
     let built_in = DefaultContent::default();
     let commands = built_in.commands([0; 4]);
     topology.snapshot() == emptied(topology).snapshot()
-        || is_made_by(topology, &built_in.user, &built_in.password, &commands)
+        || is_made_by(
+            topology,
+            &built_in.user,
+            Some(&built_in.password),
+            &commands,
+        )
 }
 
 /// Empty metadata with the version of `topology`, which a standalone node records in any case.
@@ -99,8 +121,16 @@ fn emptied(topology: &Topology) -> Topology {
 }
 
 /// Whether the metadata are exactly those of `commands`, with one user who has this password.
-fn is_made_by(topology: &Topology, user: &str, password: &str, commands: &[Command]) -> bool {
-    let Ok(user) = topology.authenticate(user, password.as_bytes()) else {
+/// `None` stands for a generated password, which only its hash records.
+fn is_made_by(
+    topology: &Topology,
+    user: &str,
+    password: Option<&str>,
+    commands: &[Command],
+) -> bool {
+    let has_password =
+        |user: &&User| password.is_none_or(|text| user.password.verify(text.as_bytes()));
+    let Some(user) = topology.user(user).filter(has_password) else {
         return false;
     };
     // The salt is random, so take the stored hash.

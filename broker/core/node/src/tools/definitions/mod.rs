@@ -25,16 +25,32 @@ use crate::queues::partitions::bound_partition;
 use crate::{Base, MetadataLog, Queues, Rules};
 
 /// The result of a definitions import.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Imported {
     /// The number of imported objects.
     pub count: usize,
     /// The location that must be durable before the caller reports success.
     pub durable: Option<Location>,
+    /// A line for each user who has got the default password. The caller shows them.
+    pub default_passwords: Vec<String>,
 }
 
 /// Limit on the warnings of one import that are logged or shown. The rest are only counted.
 const WARNINGS_MAX: usize = 100;
+
+/// Logs that an import or a restore gives `user` the default password, and returns the line for the
+/// operator who asked for it.
+pub fn announce_default_password(user: &str) -> String {
+    tracing::warn!(
+        user,
+        "an import or a restore gives a user the default password, which everybody knows. Change \
+         the password, or delete the user"
+    );
+    format!(
+        "user '{user}' now has the default password, which everybody knows. Change it with \
+         `leveret ctl change_password`, or delete the user"
+    )
+}
 
 /// Checks a command of a definitions import before the node proposes it.
 pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
@@ -232,7 +248,8 @@ impl Definitions {
         import.imported.durable = import.imported.durable.max(self.metadata.unsynced_change());
         let (objects, changed) = (import.imported.count, import.changed);
         leveret_audit::note(&format!("objects={objects} changed={changed}"));
-        let (imported, mut warnings) = (import.imported, std::mem::take(&mut import.warnings));
+        let imported = std::mem::take(&mut import.imported);
+        let mut warnings = std::mem::take(&mut import.warnings);
         for (step, refusal) in &import.unbound {
             warnings.push(format!("{}: skipped: {refusal}", step.object));
         }

@@ -90,7 +90,8 @@ pub async fn run(
     let _ = timeout(NODE_TIMEOUT, warn_of_bridge(&source, vhost.as_deref())).await;
     let report = Rc::new(Report::default());
     if options.dry_run || !state.definitions_done() {
-        let definitions = Definitions::fetch(&source, vhost.as_deref(), false).await?;
+        let definitions =
+            Definitions::fetch(&source, &destination, vhost.as_deref(), false).await?;
         if !state.definitions_done() {
             println!("Definitions: {}.", definitions.counts());
             for line in definitions.remarks() {

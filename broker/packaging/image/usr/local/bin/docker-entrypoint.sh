@@ -16,7 +16,7 @@ start-node | rabbitmq* | leveret) ;;
 *) exec "$@" ;;
 esac
 
-# RabbitMQ's image refuses these too. Ignoring them would leave guest, or a listener without TLS.
+# RabbitMQ's image refuses these too. Ignoring them would leave another user than the one meant, or a listener without TLS.
 retired=$(env | sed -n -E 's/^(RABBITMQ_(DEFAULT_(USER|PASS)_FILE|(MANAGEMENT_)?SSL_[A-Z_]+|VM_MEMORY_HIGH_WATERMARK))=.+/\1/p')
 for name in $retired; do
     echo "error: $name is not supported. Put the setting into /etc/rabbitmq/rabbitmq.conf" >&2
