@@ -619,14 +619,21 @@ fn garbage_ends_the_connection_and_nothing_else() {
         (seed >> 33) as usize
     };
     let whole = session();
-    for _ in 0..3000 {
+    for client in 0..3000 {
         let mut bytes = whole.clone();
         for _ in 0..1 + random() % 4 {
             // Skip the protocol header: the reply to a wrong one is a protocol header.
             let at = 8 + random() % (bytes.len() - 8);
             bytes[at] = random() as u8;
         }
+        // The login throttle would hold back clients that garble their password from one address.
+        let address = std::net::Ipv4Addr::from_bits(0x7f01_0000 + client);
+        let peer = Peer {
+            peer: (address, 1).into(),
+            ..wire::peer()
+        };
         let mut wire = Wire::accepted(&node);
+        wire.connection = Connection::new(node.sessions(), peer);
         wire.send_raw(&bytes);
         wire.connection.abort("the test is over");
     }

@@ -22,7 +22,7 @@ fn address(url: &str) -> &str {
 fn send(broker: &Broker, request: &str, body: &str) -> TcpStream {
     let mut socket = TcpStream::connect(address(broker.listener_url("http").unwrap())).unwrap();
     let request = format!(
-        "{request} HTTP/1.1\r\nhost: test\r\nauthorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n\
+        "{request} HTTP/1.1\r\nhost: localhost\r\nauthorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n\
          content-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
         body.len()
     );

@@ -86,5 +86,5 @@ def test_refusal_takes_no_more_memory_than_good_input(launch, good, case):
 def test_oversized_content_length_is_refused_before_the_body(api, path, more):
     with socket.create_connection(("127.0.0.1", api.port), DEADLINE_S) as client:
         login = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q="
-        client.sendall(f"POST {path} HTTP/1.1\r\nHost: a\r\n{login}\r\n{more}Content-Length: 20000001\r\n\r\n".encode())
+        client.sendall(f"POST {path} HTTP/1.1\r\nHost: localhost\r\n{login}\r\n{more}Content-Length: 20000001\r\n\r\n".encode())
         assert client.makefile("rb").readline().startswith(b"HTTP/1.1 400")

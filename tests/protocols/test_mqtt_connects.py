@@ -41,7 +41,7 @@ def attempt(node, data, *, closes=True, listener="mqtt"):
     """Sends bytes. A half-close looks like a close to the broker, and lets the test wait for the outcome."""
     client = socket.create_connection((node.host, node.ports[listener]), DEADLINE_S)
     if listener == "web_mqtt":
-        client.sendall(b"GET /ws HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
+        client.sendall(b"GET /ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
                        b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n")
         assert b" 101 " in client.recv(4096)
         with paused(node):

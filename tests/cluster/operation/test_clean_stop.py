@@ -142,7 +142,7 @@ def test_stop_answers_the_http_request_in_flight_and_ends_the_traces(started):
     (node,), api = started(1, {"leveret.shutdown_timeout": DEADLINE_S * 1000})
     assert api.put("/traces/%2F/all", {"format": "json", "pattern": "#"}).status == 201
     with socket.create_connection((node.host, api.port), DEADLINE_S) as client, ThreadPoolExecutor() as pool:
-        head = "PUT /api/queues/%2F/late HTTP/1.1\r\nhost: test\r\nauthorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n"
+        head = "PUT /api/queues/%2F/late HTTP/1.1\r\nhost: localhost\r\nauthorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n"
         client.sendall(f"{head}content-length: 17\r\nexpect: 100-continue\r\n\r\n".encode())
         assert client.recv(1000).startswith(b"HTTP/1.1 100")
         stopped = pool.submit(check_clean_stop_and_start, node)
