@@ -178,22 +178,17 @@ def test_commit_that_settles_a_late_delivery_fails_and_changes_nothing(worker, s
     worker.await_counts(results, 0)
 
 
-@pytest.mark.parametrize("acked", [1, 2], ids=["the late message", "a later message"])
-def test_stomp_commit_that_covers_a_late_delivery_fails(node, worker, acked):
-    jobs, results = worker.queue(b"a", b"b"), worker.queue()
+def test_stomp_commit_that_settles_a_late_delivery_fails(node, worker):
+    jobs, results = worker.queue(b"a"), worker.queue()
     with Stomp(node).wire as wire:
-        frames = [wire.call("SUBSCRIBE", id="s", destination=f"/amq/queue/{jobs}", ack="client").receive(), wire.receive()]
+        late = wire.call("SUBSCRIBE", id="s", destination=f"/amq/queue/{jobs}", ack="client").receive()
         expire(node, jobs, "requeue")
-        worker.await_counts(jobs, 2, 1)
-        set_policy(node, jobs, consumer_timeout=3_600_000)
-        # After this response, the subscription gets messages again.
-        wire.call("ACK", id=frames[0].headers["ack"])
-        frames.append(wire.receive())
-        wire.call("BEGIN", transaction="t").call("ACK", id=frames[acked].headers["ack"], transaction="t")
+        worker.await_counts(jobs, 1, 1)
+        wire.call("BEGIN", transaction="t").call("ACK", id=late.headers["ack"], transaction="t")
         wire.send("SEND", b"result", destination=f"/amq/queue/{results}", transaction="t")
         with pytest.raises(StompError, match="transaction rolled back"):
             wire.call("COMMIT", transaction="t")
-    worker.await_counts(jobs, 2)
+    worker.await_counts(jobs, 1)
     worker.await_counts(results, 0)
 
 

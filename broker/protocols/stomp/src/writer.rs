@@ -310,3 +310,30 @@ impl Encoder for Writer {
     /// No message is mandatory.
     fn unroutable(&mut self, _: u16, _: &str, _: Content<'_>) {}
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_cumulative_ack_covers_an_earlier_late_delivery_and_only_once() {
+        for (mode, expected) in [
+            (AckMode::Cumulative, [vec![1, 2], vec![3]]),
+            (AckMode::Individual, [vec![2], vec![3]]),
+        ] {
+            let mut writer = Writer::new(Arc::default(), false);
+            let subscription = Subscription {
+                mode,
+                unacked: [1, 2, 3].into(),
+                ..Subscription::default()
+            };
+            writer.subscriptions.insert(b"s".to_vec(), subscription);
+            writer.forget(&[1]);
+            let taken = [2, 3].map(|tag| {
+                let id = format!("s@@{}@@{tag}", writer.session_id);
+                writer.take_unacked("ACK", id.as_bytes()).ok()
+            });
+            assert_eq!(taken, expected.map(Some));
+        }
+    }
+}
