@@ -255,5 +255,5 @@ fn create_parent_dir(path: &Path, files: Files) -> Result<(), String> {
     let Some(dir) = path.parent().filter(|_| files == Files::Create) else {
         return Ok(());
     };
-    std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))
+    leveret_host::private::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))
 }

@@ -107,6 +107,13 @@ async fn data_directory_keeps_an_unacknowledged_message_for_the_next_broker() {
     );
     let _consumer = consume.await.unwrap();
     broker.stop().unwrap();
+    let mut created = vec![dir.path().join("new")];
+    while let Some(path) = created.pop() {
+        let mode = std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap());
+        assert_eq!(mode & 0o077, 0, "{} is private", path.display());
+        let entries = path.read_dir().into_iter().flatten();
+        created.extend(entries.map(|entry| entry.unwrap().path()));
+    }
     assert_eq!(declare(&options.start().unwrap()).await.2, 1);
 }
 

@@ -266,17 +266,6 @@ def test_refused_duplicate_is_explained(amqp, name):
     assert "a queue already holds one with the same x-deduplication-header" in refusal
 
 
-def test_export_warns_of_a_world_readable_file(server, tmp_path):
-    path = tmp_path / "definitions.json"
-    command = [server.binary, "ctl", "--data-dir", server.data_dir, "export_definitions", path]
-    assert b"world-readable" in subprocess.run(command, capture_output=True, umask=0o022, check=True, timeout=60).stderr
-    assert path.stat().st_mode & 0o777 == 0o644
-    assert ctl(server, "export_definitions", "-q", path) == ""
-    path.chmod(0o600)
-    assert "world-readable" not in ctl(server, "export_definitions", path)
-    assert path.stat().st_mode & 0o777 == 0o600
-
-
 def test_failures_are_explained(amqp, run, server, name):
     assert "does not exist" in amqp("publish", name, "lost", code=1)
     assert "NOT_FOUND" in amqp("consume", name, code=1)

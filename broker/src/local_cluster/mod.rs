@@ -277,7 +277,8 @@ impl LocalCluster {
                 u16::MAX - CLUSTER_PORT_OFFSET - self.nodes
             ));
         }
-        std::fs::create_dir_all(&self.dir).map_err(|e| format!("{}: {e}", self.dir.display()))?;
+        leveret_host::private::create_dir_all(&self.dir)
+            .map_err(|e| format!("{}: {e}", self.dir.display()))?;
         write_cookie(&self.dir.join("cookie"))?;
         let program =
             std::env::current_exe().map_err(|e| format!("cannot find this program's path: {e}"))?;
@@ -323,12 +324,10 @@ fn quoted(path: &Path) -> String {
 
 /// Writes a random cookie, unless the file exists.
 fn write_cookie(path: &Path) -> Result<(), String> {
-    use std::os::unix::fs::OpenOptionsExt;
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(|e| format!("cannot generate a cookie: {e}"))?;
     let cookie = secret.map(|byte| format!("{byte:02x}")).concat();
-    let mut options = std::fs::OpenOptions::new();
-    let file = options.write(true).create_new(true).mode(0o600).open(path);
+    let file = leveret_host::private::file().create_new(true).open(path);
     match file {
         Ok(mut file) => std::io::Write::write_all(&mut file, cookie.as_bytes()),
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(()),

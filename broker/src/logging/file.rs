@@ -13,7 +13,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use leveret_config::{Days, Rotation, Schedule};
 
-/// A file that is also reopened when another program has moved or removed it.
+/// A file that is also reopened when another program has moved or removed it. The first file is
+/// private unless it exists, and each later one gets the mode of the one before.
 pub(super) struct LogFile {
     path: PathBuf,
     file: File,
@@ -52,7 +53,7 @@ impl LogFile {
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<LogFile> {
         Ok(LogFile {
             path: path.to_owned(),
-            file: append_to(path, 0o666)?,
+            file: append_to(path, leveret_host::private::FILE_MODE)?,
             rotation,
             has_failed: false,
         })

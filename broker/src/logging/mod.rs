@@ -195,7 +195,7 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
     };
     let file_layer = |path: &Path, name: &str, lines: Selection| {
         let directory = path.parent().unwrap_or(Path::new(""));
-        let file = std::fs::create_dir_all(directory)
+        let file = leveret_host::private::create_dir_all(directory)
             .and_then(|()| LogFile::open(path, log.rotation(name)))
             .map_err(|error| format!("cannot open the log file {}: {error}", path.display()))?;
         let writer = LogThread::start(std::sync::Mutex::new(file));

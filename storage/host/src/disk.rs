@@ -35,7 +35,7 @@ pub struct Space {
 /// An exclusive lock on a directory, released on drop.
 pub trait DirLock: Send + Sync {}
 
-/// A file system.
+/// A file system. The files and directories that it creates are [private](crate::private).
 pub trait Disk: Send + Sync + 'static {
     /// Durably creates the directory and its parents.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
@@ -57,10 +57,6 @@ pub trait Disk: Send + Sync + 'static {
     fn space(&self, dir: &Path) -> io::Result<Space>;
     /// Locks the directory. Fails with `WouldBlock` if another process holds the lock.
     fn lock(&self, dir: &Path) -> io::Result<Box<dyn DirLock>>;
-    /// Like [`Disk::create`], for a file that only its owner may read.
-    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.create(path)
-    }
     /// Like [`Disk::open`], without the need for write permission.
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.open(path)

@@ -15,6 +15,7 @@ mod invariant;
 pub mod machine;
 pub mod net;
 mod os;
+pub mod private;
 pub mod random;
 mod serial;
 pub mod sync;

@@ -44,7 +44,6 @@ impl Disk for HostDisk {
         list_with_links(dir) -> Vec<String>;
         kind(path) -> Option<EntryKind>;
         create(path) -> Arc<dyn DiskFile>;
-        create_private(path) -> Arc<dyn DiskFile>;
         open(path) -> Arc<dyn DiskFile>;
         open_to_read(path) -> Arc<dyn DiskFile>;
         rename(from, to) -> ();

@@ -5,12 +5,14 @@
 use std::fs::{self, File, FileType, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use leveret_host::private;
 
 use super::in_flight::Call;
 use super::mapping::{RealMapping, start_loading};
@@ -65,7 +67,7 @@ impl Disk for OsDisk {
         if let Some(parent) = dir.parent().filter(|p| !p.as_os_str().is_empty()) {
             self.create_dir_all(parent)?;
         }
-        match fs::create_dir(dir) {
+        match private::directory().create(dir) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
             other => other?,
         }
@@ -92,14 +94,7 @@ impl Disk for OsDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        open(path, File::options().write(true).create_new(true))
-    }
-
-    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        open(
-            path,
-            File::options().write(true).create_new(true).mode(0o600),
-        )
+        open(path, private::file().create_new(true))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -131,9 +126,8 @@ impl Disk for OsDisk {
     }
 
     fn lock(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
-        let file = OpenOptions::new()
+        let file = private::file()
             .read(true)
-            .write(true)
             .create(true)
             .truncate(false)
             .open(dir.join(LOCK_NAME))?;

@@ -49,7 +49,7 @@ class Local:
     def start(self):
         with open(self.log, "wb") as log:
             words = [*self.words, "--base-port", str(self.base)]
-            self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, umask=0)
         for at in range(NODES):
             until(lambda at=at: serves(self.base + at), f"node {at + 1} does not serve", describe=self.said)
 
@@ -104,6 +104,9 @@ def test_it_serves_survives_a_kill_ends_as_a_whole_and_starts_again(local):
         channel.queue_declare("q", durable=True, arguments=MIRRORED)
         sent.append(b"%d" % at)
         channel.basic_publish("", "q", sent[-1], PERSISTENT, mandatory=True)
+    folder = local.log.with_name("nodes")
+    shared = subprocess.run(["find", folder, "-ignore_readdir_race", "-perm", "/077"], capture_output=True, text=True, check=True)
+    assert shared.stdout == "", "other users may use these files"
     channel = local.channel(0)
     os.kill(local.pid(1), signal.SIGKILL)
     until(lambda: "leveret2@127.0.0.1 has ended" in local.said(), "nobody says that a node has ended")

@@ -53,7 +53,7 @@ fn write(file: &dyn DiskFile, entries: &[Arc<Entry>]) -> io::Result<()> {
 /// Appends entries, without a sync.
 pub(crate) fn append(path: &Path, entries: &[Arc<Entry>]) -> io::Result<()> {
     let file = match HostDisk.open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => HostDisk.create_private(path)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => HostDisk.create(path)?,
         file => file?,
     };
     write(&*file, entries)
@@ -63,7 +63,7 @@ pub(crate) fn append(path: &Path, entries: &[Arc<Entry>]) -> io::Result<()> {
 pub(crate) fn replace(path: &Path, entries: &[Arc<Entry>]) -> io::Result<()> {
     let new = path.with_extension("new");
     small::remove_if_present(&HostDisk, &new)?;
-    let file = HostDisk.create_private(&new)?;
+    let file = HostDisk.create(&new)?;
     write(&*file, entries)?;
     file.sync_data()?;
     HostDisk.rename(&new, path)

@@ -358,23 +358,17 @@ fn unprivileged_owner(script: &Path) -> Option<(u32, u32)> {
 /// Variables that the shell sets by itself.
 const SHELL_VARIABLES: &[&str] = &["_", "OLDPWD", "PWD", "SHLVL"];
 
-/// Writes a file that has mode 0600 from its creation.
+/// Replaces a private file atomically.
 fn write_secret(dir: &Path, path: &Path, text: &str) -> std::io::Result<()> {
     use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-    std::fs::create_dir_all(dir)?;
+    leveret_host::private::create_dir_all(dir)?;
     let new = path.with_extension("new");
-    // Remove a leftover file, which would keep its mode.
+    // Another user may have a leftover file open.
     match std::fs::remove_file(&new) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut options = std::fs::OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&new)?;
+    let mut file = leveret_host::private::file().create_new(true).open(&new)?;
     file.write_all(text.as_bytes())?;
     std::fs::rename(&new, path)
 }

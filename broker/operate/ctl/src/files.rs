@@ -1,8 +1,7 @@
 //! The passwords and definitions that commands read from standard input or exchange with files.
 
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 
 use leveret_bytes::decode_text;
 use leveret_topology::OMITTED_FIELD;
@@ -77,26 +76,14 @@ pub(crate) fn write_definitions(request: &Request, output: &Output) -> Result<()
         Output::Report { text, .. } => text.as_str(),
         _ => "",
     };
-    write_file(path, text, request.flag("secrets")).map_err(|error| {
+    let file = leveret_host::private::overwrite(path.as_ref());
+    let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| {
         Failure::new(
             exit::CANNOT_CREATE,
             format!("cannot write to {path}: {error}"),
         )
     })
-}
-
-/// Warns if all users may read an export. Its mode follows the umask, because scripts export as one
-/// user and read the file as another.
-pub(crate) fn warn_if_world_readable(request: &Request, console: &mut Console<'_>) {
-    let path = request.arg(0).unwrap_or_default();
-    if std::fs::metadata(path).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o004 != 0)
-    {
-        let _ = writeln!(
-            console.err,
-            "Warning: {path} is world-readable, and an export contains the users' password \
-             hashes. Restrict it with `chmod 600`; later exports keep the file's mode."
-        );
-    }
 }
 
 /// Warns if an export lacks the passwords of links.
@@ -109,17 +96,4 @@ pub(crate) fn warn_of_omitted_passwords(output: &Output, console: &mut Console<'
              cannot log in after an import elsewhere. Add --secrets to include them."
         );
     }
-}
-
-/// Writes a file. If `is_secret`, its mode becomes 0600 even if it already existed.
-fn write_file(path: &str, text: &str, is_secret: bool) -> std::io::Result<()> {
-    let mode = if is_secret { 0o600 } else { 0o666 };
-    let mut options = File::options();
-    let options = options.write(true).create(true).truncate(true).mode(mode);
-    let mut file = options.open(path)?;
-    // Leave the mode of a device or pipe unchanged.
-    if is_secret && file.metadata()?.is_file() {
-        file.set_permissions(Permissions::from_mode(mode))?;
-    }
-    file.write_all(text.as_bytes())
 }

@@ -9,7 +9,7 @@ use crate::banner::banner;
 use crate::commands::{Property, describe};
 use crate::console::{Console, print};
 use crate::enabled_plugins::change_offline;
-use crate::files::{warn_if_world_readable, warn_of_omitted_passwords, write_definitions};
+use crate::files::{warn_of_omitted_passwords, write_definitions};
 use crate::format::{Format, Style, render};
 use crate::offline::check_plugins_exist;
 use crate::plugin_listing::list_offline;
@@ -71,7 +71,6 @@ pub(crate) fn show(
         "export_definitions" if request.arg(0) != Some("-") => {
             write_definitions(request, &output)?;
             if !quiet {
-                warn_if_world_readable(request, console);
                 warn_of_omitted_passwords(&output, console);
             }
             output = Output::Done;

@@ -1,8 +1,8 @@
 //! The temporary data directory. Its node holds a lock on it, so that a later node can recognise
 //! and remove the directory of one that was killed.
 
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl Directory {
         let random = getrandom::u64().map_err(|e| format!("cannot get a random name: {e}"))?;
         let path = std::env::temp_dir().join(format!("{PREFIX}{random:0SUFFIX_DIGITS$x}"));
         let created = std::path::absolute(&path).and_then(|path| {
-            DirBuilder::new().mode(0o700).create(&path)?;
+            leveret_host::private::directory().create(&path)?;
             Ok(path)
         });
         Directory::lock(created.map_err(|e| {

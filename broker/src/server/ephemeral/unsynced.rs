@@ -46,10 +46,10 @@ impl Disk for UnsyncedDisk {
         space(dir) -> Space;
         lock(dir) -> Box<dyn DirLock>;
     }
-    open_unsynced!(create, create_private, open, open_to_read);
+    open_unsynced!(create, open, open_to_read);
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(dir)
+        leveret_host::private::create_dir_all(dir)
     }
 
     fn sync_dir(&self, _dir: &Path) -> io::Result<()> {

@@ -42,6 +42,7 @@ pub(super) fn open(
     disk: &Arc<dyn Disk>,
     clustered: bool,
 ) -> Result<Opened, StartError> {
+    crate::base::data_dir::restrict_folders(&config.node.data_dir);
     let clock = Clock::default();
     let stop = Arc::new(Stop::default());
     let on_failure = Arc::clone(&stop);

@@ -4,11 +4,11 @@
 //! lag by [`SAVE`]. Only the source determines which messages remain to be moved.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use leveret_host::private;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -140,7 +140,7 @@ impl State {
         let mut beside = self.path.clone().into_os_string();
         beside.push(".new");
         let written = || -> std::io::Result<()> {
-            let mut file = File::create(&beside)?;
+            let mut file = private::overwrite(beside.as_ref())?;
             file.write_all(&serde_json::to_vec_pretty(&content)?)?;
             file.sync_all()?;
             std::fs::rename(&beside, &self.path)
@@ -155,7 +155,8 @@ impl State {
     pub(crate) fn check_writable(&self) -> Result<(), String> {
         let mut beside = self.path.clone().into_os_string();
         beside.push(format!(".{}", std::process::id()));
-        let tried = File::create_new(&beside).and_then(|_| std::fs::remove_file(&beside));
+        let tried = private::file().create_new(true).open(&beside);
+        let tried = tried.and_then(|_| std::fs::remove_file(&beside));
         tried.map_err(|e| format!("cannot write {}: {e}", self.path.display()))
     }
 

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -21,11 +20,9 @@ const LINE_BYTES_MAX: u64 = 60 << 20;
 
 /// Creates a file that only its owner can read, because messages may hold secrets.
 fn create(path: &Path) -> io::Result<File> {
-    File::options()
+    leveret_host::private::file()
         .read(true)
-        .write(true)
         .create_new(true)
-        .mode(0o600)
         .open(path)
 }
 

@@ -9,9 +9,8 @@
 mod record;
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,6 +18,7 @@ use std::thread::JoinHandle;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leveret_host::private;
 use leveret_protocol::method::{
     BasicAck, BasicCancel, BasicConsume, Method, QueueBind, QueueDeclare,
 };
@@ -88,12 +88,8 @@ fn path(api: &Api, file: &str) -> Option<PathBuf> {
 fn open(api: &Api, name: &str) -> io::Result<File> {
     let path = path(api, &format!("{name}.log")).filter(|_| name.len() <= NAME_BYTES_MAX);
     let path = path.ok_or_else(|| io::Error::other("the trace's name is not a valid file name"))?;
-    // The files contain message bodies, so other users may not read them.
-    let mut folder = DirBuilder::new();
-    folder.recursive(true).mode(0o750);
-    folder.create(trace_folder(api))?;
-    let mut options = OpenOptions::new();
-    options.append(true).create(true).mode(0o640).open(path)
+    private::create_dir_all(&trace_folder(api))?;
+    private::file().append(true).create(true).open(path)
 }
 
 const CONSUMER_TAG: &str = "trace";

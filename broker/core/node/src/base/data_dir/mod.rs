@@ -13,6 +13,39 @@ use std::path::{Path, PathBuf};
 use leveret_cluster::identity::{Identity, IdentityError, Phase};
 use leveret_storage::disk::HostDisk;
 
+/// The folders of a data directory that may hold messages, password hashes or keys.
+const PRIVATE_FOLDERS: [&str; 7] = [
+    "journal",
+    "checkpoints",
+    "paging",
+    "cluster",
+    "damage",
+    "traces",
+    set_aside::FOLDER,
+];
+
+/// Makes the folders private that an earlier release has created by the umask. The directory itself
+/// may be the operator's, and keeps its mode.
+#[allow(clippy::disallowed_methods, reason = "a simulated disk has no modes")]
+pub(crate) fn restrict_folders(data_dir: &Path) {
+    if leveret_host::is_simulated() {
+        return;
+    }
+    for path in PRIVATE_FOLDERS.map(|name| data_dir.join(name)) {
+        // A folder that cannot be opened is missing, or its user reports that.
+        if let Ok(folder) = std::fs::File::open(&path)
+            && let Err(error) = leveret_host::private::restrict(&folder)
+        {
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "cannot make a folder of the data directory private; other users may read older \
+                 files in it. Make the node's user its owner"
+            );
+        }
+    }
+}
+
 /// Whether the data in `data_dir` belongs to a cluster member.
 ///
 /// # Errors
