@@ -1,6 +1,7 @@
 //! The command line of the `leveret` binary. Invoked under the name of a RabbitMQ tool, the binary
 //! acts as that tool.
 
+mod access_check;
 mod config_check;
 mod help;
 mod manual;

@@ -73,7 +73,7 @@ def test_links_are_marked_once(unpack, fixture):  # noqa: F811
     early, late = nodes.nodes[:2], nodes.nodes[2:]
     api, path = nodes.apis[0], "/parameters/federation-upstream/%2F/up"
     start_only(early)
-    marked = {"uri": ["amqp:///openstack", f"{bare}?verify=verify_none&set_by=upgrade"], "needs-review": True}
+    marked = {"uri": ["amqp:///openstack", bare], "needs-review": True}
     assert api.eventually(path, bool)["value"] == marked
 
     # Only a user with access to both virtual hosts can remove the mark.

@@ -432,13 +432,15 @@ def test_data_of_an_earlier_release(node):
     def set_upstream(uri):
         ctl(node, "set_parameter", "federation-upstream", "up", json.dumps({"uri": uri}))
 
-    set_upstream(uri)
+    set_upstream(f"{uri}?verify=verify_none&set_by=upgrade")
+    ctl(node, "set_topic_permissions", "guest", "amq.topic", r"^\w+$", ".*")
     node.stop()
     # Without this file the directory counts as that of release 0.1.0.
     (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
     client = connect(node.start())
+    cure(node, "access_changes", "user 'guest'", by_hand=lambda: ctl(node, "clear_topic_permissions", "guest"), client=client)
     cure(node, "finalize_due", client=client)
-    cure(node, "unverified_link", by_hand=lambda: set_upstream(f"{uri}?verify=verify_peer"), client=client)
+    cure(node, "unverified_link", by_hand=lambda: set_upstream(uri), client=client)
 
 
 def test_dead_letters_are_kept_from_the_finalize_on(node):

@@ -89,7 +89,9 @@ def renew_after_each_loss(site, kind):
         client.publish()
         assert consumers(t) == 1
         t.grant(WRITE)
-        client.renew()
+        # A stored user's consumer ends without a renewal.
+        if site.source != "stored":
+            client.renew()
         until(lambda: consumers(t) == 0, "the consumer ends")
     with Tenant(site) as t:
         client = start(t, kind)
@@ -98,11 +100,11 @@ def renew_after_each_loss(site, kind):
         assert consumers(t) == 1
         with pytest.raises(Denied), refusals_as_denied():
             client.publish()
+    if site.source == "stored":
+        return
     with Tenant(site) as t:
         client = start(t, kind)
-        if site.source == "stored":
-            t.api.delete(f"/permissions/{t.vhost}/{site.user}")
-        elif site.source == "service":
+        if site.source == "service":
             del SERVICE_GRANTS[site.user]
         else:
             t.secret = token("read:elsewhere/*")

@@ -513,7 +513,7 @@ def test_refused_http_requests_with_several_steps_change_nothing(node):
     assert node.api.get("/users/tenant").status == 200
 
 
-def test_local_shovel_has_the_permissions_of_a_restricted_policymaker(node):
+def test_local_shovel_has_the_permissions_of_its_policymaker(node):
     node.api.put("/users/maker", {"password": "secret", "tags": "policymaker"})
     with Tenant(Site(node, node, user="maker")) as t:
         t.queue("q")
@@ -532,7 +532,7 @@ def test_local_shovel_has_the_permissions_of_a_restricted_policymaker(node):
         t.api.delete(f"/topic-permissions/{t.vhost}/maker")
         t.api.put(f"/permissions/{t.vhost}/maker", dict.fromkeys(("configure", "write", "read"), ".*"))
         assert maker.put(path, {"value": value}).status == 204
-        assert maker.get(path).json["value"]["src-uri"] == uri
+        assert maker.get(path).json["value"]["src-uri"] == f"amqp://maker@/{t.vhost}"
 
 
 def test_external_policymaker_must_give_credentials_for_a_local_link(external):
@@ -636,22 +636,6 @@ def test_delayed_wills_are_checked_after_their_node_is_killed(three):
         wills = [t.admin.basic_get("wills", auto_ack=True) for _ in range(count(t, "wills"))]
         assert sorted(it[2] for it in wills) == [b"kept", b"restored", b"web-kept"]
         assert not [name for it in wills for name in it[1].headers or {} if "author" in name]
-
-
-def test_behaviours_that_stay_and_their_remedy(three):
-    with Tenant(Site(three.managed(0), three.managed(1))) as t:
-        t.queue("q")
-        t.grant(["read QUEUE"])
-        channel = t.channel()
-        deliveries = channel.consume("q", auto_ack=True, inactivity_timeout=0)
-        next(deliveries)
-        t.grant([])
-        t.admin.basic_publish("", "q", b"m")
-        until(lambda: next(deliveries)[2], "the consumer gets a message")
-        assert channel.queue_declare("q", passive=True).method.consumer_count == 1
-        ctl(three.nodes[0], "close_all_user_connections", "tenant", "permissions changed")
-        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="permissions changed"):
-            until(lambda: next(deliveries)[2], "the connection is closed")
 
 
 def test_doctor_warns_of_websockets_that_admit_guest_from_any_site(launch):

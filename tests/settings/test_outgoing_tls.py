@@ -119,40 +119,27 @@ def unverified(server):
     return [finding["summary"] for finding in findings if finding["kind"] == "unverified_link"]
 
 
-def test_only_links_of_an_earlier_release_run_unverified(launch, authority):
+def test_links_of_an_earlier_release_verify_their_server(launch, authority):
     node, identity = management.start(launch, "links"), authority.server()
     server, api = node.server, node.api
-    with server, greeter(identity) as (shovel, shovel_calls), greeter(identity) as (upstream, upstream_calls), greeter(identity) as (new, new_calls):
+    with server, greeter(identity) as (shovel, shovel_calls), greeter(identity) as (upstream, upstream_calls):
+        # The first is as release 0.2.0 stores it, and the second as the upgrade to a later one has left it.
         set_shovel(api, "old", shovel)
         assert api.put("/exchanges/%2F/fed", {"type": "fanout", "durable": True}).status == 201
-        federate(api, "%2F", upstream)
-        for path in ("/shovels", "/federation-links"):
-            api.eventually(path, lambda rows: "verify=verify_none" in json.dumps(rows))
-        assert not any(shovel_calls + upstream_calls) and unverified(server) == []
-        exports = [api.get(f"/definitions{query}").json for query in ("", "?secrets=true")]
-
-        def import_and_restart():
-            for definitions in exports:
-                assert api.post("/definitions", definitions).status in (200, 201, 204)
-                assert len(unverified(server)) == 2
-            server.stop()
-            shovel_calls.clear()
-            server.start()
-            until(lambda: any(shovel_calls), "the old shovel logs in")
-
+        federate(api, "%2F", f"{upstream}?verify=verify_none&set_by=upgrade")
         # Without this file the directory counts as that of release 0.1.0.
         server.stop()
         (server.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
         server.start()
-        until(lambda: server.log().count("does not verify its server's certificate") == 2, "both links are reported")
-        set_shovel(api, "new", new)
-        until(lambda: new_calls, "the new shovel connects")
-        import_and_restart()
-        until(lambda: any(upstream_calls), "the old upstream logs in")
-        assert not any(new_calls)
+        for path in ("/shovels", "/federation-links"):
+            api.eventually(path, lambda rows: "Name the server's CA" in json.dumps(rows))
+        assert not any(shovel_calls + upstream_calls) and len(unverified(server)) == 1
+        checked = subprocess.run([server.binary, "config", "check", "--data-dir", server.data_dir], capture_output=True, text=True, timeout=60, check=True)
+        assert "federation-upstream 'up' in vhost '/' will verify its server" in checked.stdout
 
         set_shovel(api, "old", f"{shovel}?cacertfile={authority.pem}")
         federate(api, "%2F", f"{upstream}?verify=verify_none")
+        until(lambda: any(shovel_calls) and any(upstream_calls), "both links log in")
         assert unverified(server) == []
         assert f"outgoing connections: {authority.pem}" in ctl(server, "check_certificate_expiration", "--within", "5", code=69)
 

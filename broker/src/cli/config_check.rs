@@ -143,6 +143,8 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
     }
     lines.extend(protocol_warnings(config));
     lines.extend(chain_warnings(config));
+    let changes = super::access_check::warnings(config);
+    lines.extend(changes.iter().map(|line| one_line(line)));
     for (name, term) in &config.shovels.static_terms {
         if let Err(reason) = crate::shovels::configured::parse(name, term) {
             lines.push(format!("the static shovel `{name}` will not run: {reason}"));

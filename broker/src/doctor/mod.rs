@@ -1,6 +1,7 @@
 //! Gathers the facts that `leveret_doctor` diagnoses, from all nodes that answer.
 
 mod absence;
+mod access;
 mod arguments;
 mod clients;
 mod message_keys;
@@ -74,7 +75,6 @@ pub(crate) fn diagnose(
             .filter_map(group)
             .collect(),
         zones: zones(node),
-        unverified_links: unverified_links(node),
         ..Facts::default()
     };
     // A node that is still starting may have outdated metadata.
@@ -86,6 +86,7 @@ pub(crate) fn diagnose(
     facts.now_ms = leveret_node::wall_ms();
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     absence::gather(node, &mut facts);
+    access::gather(node, &mut facts);
     arguments::gather(node, scope, &mut facts);
     startup::gather(node, &mut facts);
     moves::gather(&node.topology(), &mut facts);
@@ -135,13 +136,6 @@ fn will_keep(node: &Node) -> BTreeMap<u64, facts::Dropped> {
     let queues = topology.queues();
     queues
         .filter_map(|queue| Some((queue.id.0, dropped(queue)?)))
-        .collect()
-}
-
-fn unverified_links(node: &Node) -> Vec<(String, String, String)> {
-    let links = leveret_node::link_tls::unverified(node.base()).into_iter();
-    links
-        .map(|link| (link.vhost, link.component, link.name))
         .collect()
 }
 

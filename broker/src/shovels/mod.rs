@@ -11,7 +11,6 @@ mod check;
 pub(crate) mod configured;
 mod events;
 mod host;
-mod unverified;
 
 pub use check::check;
 pub use leveret_client::link::shovel::COMPONENT;
@@ -77,7 +76,7 @@ pub(crate) fn reports(node: &Node) -> Vec<ShovelReport> {
 #[derive(Debug)]
 pub struct Supervisor {
     node: Arc<Node>,
-    supervisors: [JoinHandle<()>; 4],
+    supervisors: [JoinHandle<()>; 3],
     /// `None` on a simulated host, which has only one runtime.
     runtime: Option<Runtime>,
 }
@@ -123,7 +122,6 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
                 leveret_federation::supervise(node.clone(), host.clone()),
             ),
             spawn_on(own, supervise(Arc::clone(node), host)),
-            spawn_on(own, unverified::warn(Arc::clone(node))),
         ],
         node: Arc::clone(node),
         runtime,

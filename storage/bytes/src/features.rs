@@ -79,8 +79,8 @@ features! {
         RabbitMq4PolicyKeys = 6,
         /// A queue keeps the settings that it was given when it was declared.
         GivenSettings = 6,
-        /// A link that does not verify its server must say so in its URI.
-        StoredLinkExemptions = 6,
+        /// A link verifies its server without a parameter in its URI.
+        VerifiedLinks = 6,
         /// The metadata may hold MQTT sessions.
         StoredSessions = 6,
         /// The exchange `amq.rabbitmq.event` may exist.
@@ -135,6 +135,8 @@ features! {
         VhostWithLimits = 10,
         /// The metadata records which definitions a start has imported.
         ImportedDefinitions = 10,
+        /// The pattern of a policy that is set means what it means in RabbitMQ.
+        RabbitMqPolicyPatterns = 10,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that

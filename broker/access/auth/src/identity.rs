@@ -128,6 +128,11 @@ impl Identity {
         self.is_internal
     }
 
+    /// Whether the broker's stored user gives all tags.
+    pub fn has_stored_tags(&self) -> bool {
+        self.is_internal && self.has_stored_permissions()
+    }
+
     /// Whether the permissions come from a token.
     pub fn has_token(&self) -> bool {
         self.grant.is_token
@@ -290,5 +295,9 @@ impl ExternalPermissions for Identity {
         let answer = allow_if(is_allowed);
         decisions.record(request, &answer);
         answer.map_err(|_| String::new())
+    }
+
+    fn has_tag(&self, tag: &str) -> bool {
+        self.tags().iter().any(|own| own == tag)
     }
 }

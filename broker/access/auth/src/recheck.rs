@@ -1,13 +1,14 @@
 //! Asks the backend again, in the background, for the permissions that an open connection uses.
 //!
-//! A task wakes the connection twice in each round: to list the queues that it consumes from, and
+//! A task wakes the connection twice in each round: to list the permissions that it holds, and
 //! to act on the refusals. The connection never waits for the backend.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_topology::{AccessRequest, ExternalPermissions, Permission, Resource};
+use leveret_topology::{AccessRequest, ExternalPermissions};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::backend::Request;
@@ -17,7 +18,7 @@ use crate::{Auth, Identity, Task};
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The refusals of one round. As a source of permissions it allows everything else.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Revoked {
     refusals: HashMap<Request, String>,
 }
@@ -34,11 +35,31 @@ impl ExternalPermissions for Revoked {
         let refusal = self.refusals.get(&request.into());
         refusal.cloned().map_or(Ok(()), Err)
     }
+
+    /// A backend gives tags only at a login.
+    fn has_tag(&self, _: &str) -> bool {
+        true
+    }
+}
+
+/// Allows everything, and lists the requests.
+#[derive(Debug, Default)]
+struct Held(Mutex<Vec<Request>>);
+
+impl ExternalPermissions for Held {
+    fn check(&self, request: AccessRequest<'_>) -> Result<(), String> {
+        self.0.lock().push(request.into());
+        Ok(())
+    }
+
+    fn has_tag(&self, _: &str) -> bool {
+        true
+    }
 }
 
 #[derive(Debug)]
 enum Progress {
-    Due(oneshot::Sender<Vec<String>>),
+    Due(oneshot::Sender<Vec<Request>>),
     Done(Box<Revoked>),
 }
 
@@ -55,7 +76,6 @@ impl Rechecks {
     pub fn start(
         auth: &Auth,
         identity: Arc<Identity>,
-        vhost: String,
         wake: impl Fn() + Send + 'static,
     ) -> Option<Rechecks> {
         if !identity.needs_rechecks() {
@@ -67,15 +87,10 @@ impl Rechecks {
                 tokio::time::timeout(INTERVAL, cleared.changed()).await,
                 Ok(Err(_))
             ) {
-                let (reply, queues) = oneshot::channel();
+                let (reply, held) = oneshot::channel();
                 sender.send(Progress::Due(reply)).await.ok()?;
                 wake();
-                let read = |queue: &String| {
-                    AccessRequest::Resource(Resource::queue(&vhost, queue), Permission::Read).into()
-                };
-                let mut held: Vec<Request> = queues.await.ok()?.iter().map(read).collect();
-                held.push(AccessRequest::Vhost(&vhost).into());
-                let refusals = identity.recheck(held).await;
+                let refusals = identity.recheck(held.await.ok()?).await;
                 sender
                     .send(Progress::Done(Box::new(Revoked { refusals })))
                     .await
@@ -90,13 +105,17 @@ impl Rechecks {
         })
     }
 
-    /// Returns the result of a round that has ended. `consumed` lists the queues of the
-    /// connection's consumers.
-    pub fn poll(&mut self, consumed: impl FnOnce() -> Vec<String>) -> Option<Revoked> {
+    /// Returns the result of a round that has ended. `check` runs the checks of all that the
+    /// connection holds, with the permissions that it is given.
+    pub fn poll(&mut self, check: impl FnOnce(&dyn ExternalPermissions)) -> Option<Revoked> {
         match self.progress.try_recv().ok()? {
             Progress::Done(revoked) => return Some(*revoked),
-            // The send fails only if the node is stopping.
-            Progress::Due(reply) => drop(reply.send(consumed())),
+            Progress::Due(reply) => {
+                let held = Held::default();
+                check(&held);
+                // The send fails only if the node is stopping.
+                drop(reply.send(held.0.into_inner()));
+            }
         }
         None
     }

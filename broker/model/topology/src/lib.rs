@@ -64,8 +64,8 @@ mod tests;
 pub mod wording;
 
 pub use access::{
-    AccessRequest, Actor, ExternalPermissions, HashingAlgorithm, INTERNAL_USER, PasswordHash,
-    Permission, SALT_SIZE, TopicPermissions, User, UserLimits, UserPermissions,
+    AccessChange, AccessRequest, Actor, ExternalPermissions, HashingAlgorithm, INTERNAL_USER,
+    PasswordHash, Permission, SALT_SIZE, TopicPermissions, User, UserLimits, UserPermissions,
 };
 pub use budget::{Budget, Interruption};
 pub use codec::DecodeError;

@@ -215,7 +215,11 @@ impl VHost {
     }
 
     /// Like [`VHost::bindings_to`], for one routing key.
-    pub fn bindings_with_key(&self, destination: &Destination, key: &str) -> Vec<Arc<Binding>> {
+    pub fn bindings_with_key(
+        &self,
+        destination: &Destination,
+        key: impl Into<crate::Key>,
+    ) -> Vec<Arc<Binding>> {
         let incoming = self.incoming.get(destination);
         incoming.map_or_else(Vec::new, |bindings| bindings.with_key(&key.into()))
     }

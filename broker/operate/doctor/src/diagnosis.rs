@@ -91,8 +91,10 @@ pub enum Kind {
     DeadLettersStuck,
     /// A queue drops messages that it will keep after the finalize.
     QueueWillKeep,
-    /// A shovel or an upstream that an earlier release stored does not verify its server.
+    /// A shovel or an upstream has a `verify_none` from an earlier upgrade, which no longer counts.
     UnverifiedLink,
+    /// The upgrade changes what a user may do, or what a policy matches.
+    AccessChanges,
     /// A node refuses new clients.
     NodeRefusesClients,
     /// An unfinished restore keeps clients out of a virtual host.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_calls::ServiceTrouble;
-use leveret_topology::Name;
+use leveret_topology::{AccessChange, Name};
 use serde::{Deserialize, Serialize};
 
 use crate::deployment::Deployment;
@@ -67,9 +67,11 @@ pub struct Facts {
     pub zones: usize,
     /// The federation links that have failed.
     pub failed_links: Vec<FailedLink>,
-    /// The virtual host, component and name of each link that does not verify its server only
-    /// because an earlier release stored it.
+    /// The virtual host, component and name of each link into which an earlier upgrade has written
+    /// `verify_none`.
     pub unverified_links: Vec<(String, String, String)>,
+    /// The users and policies whose effect changes, until the upgrade is finalized.
+    pub access_changes: Vec<AccessChange>,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
     pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
     /// By queue id: the messages that a queue drops until the upgrade is finalized.

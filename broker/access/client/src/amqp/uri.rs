@@ -220,6 +220,9 @@ impl Uri {
                     _ => return Err(format!("{{unknown_verify,\"{value}\"}}")),
                 });
             }
+            // Releases 0.3.0 to 0.6.0 put `verify=verify_none` and this into old links. It is not
+            // their owner's choice.
+            "set_by" if value == "upgrade" && tls.verify == Some(false) => tls.verify = None,
             _ => {}
         }
         Ok(())

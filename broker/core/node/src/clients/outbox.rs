@@ -94,6 +94,8 @@ pub struct Outbox {
     is_mover: AtomicBool,
     /// See [`Outbox::request_consumer_check`].
     consumer_check: AtomicU8,
+    /// See [`Outbox::request_recheck`].
+    recheck: AtomicBool,
     waker: AtomicWaker,
     /// Says whether the memory budget is exceeded.
     budget: Option<Arc<MemoryBudget>>,
@@ -189,6 +191,22 @@ impl Outbox {
             1 => Some(ConsumerCheck::AutomaticAcks),
             _ => Some(ConsumerCheck::All),
         }
+    }
+
+    /// Has the connection check its user's permissions again. Repeated requests count as one.
+    pub(crate) fn request_recheck(&self) {
+        if !self.recheck.swap(true, Ordering::AcqRel) {
+            self.wake();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_recheck(&self) -> bool {
+        self.recheck.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn take_recheck(&self) -> bool {
+        self.has_recheck() && self.recheck.swap(false, Ordering::AcqRel)
     }
 
     /// Queues an event and wakes the task.

@@ -181,11 +181,38 @@ impl MetadataLog {
         }
     }
 
+    /// Has the connections check their permissions again if the command may have withdrawn one.
+    fn request_rechecks(&self, command: &Command) {
+        let (user, vhost) = match command {
+            Command::SetPermissions(set) => (Some(&set.user), Some(&set.vhost)),
+            Command::ClearPermissions(clear) => (Some(&clear.user), Some(&clear.vhost)),
+            Command::SetTopicPermissions(set) => (Some(&set.user), Some(&set.vhost)),
+            Command::PutUser(put) if put.tags.is_some() => (Some(&put.name), None),
+            Command::Bind(bind) if bind.is_from_broker_output() => (None, Some(&bind.vhost)),
+            _ => return,
+        };
+        let connections = &self.base.connections;
+        // An import sets the permissions of many users who are not connected.
+        if user.is_some_and(|user| connections.in_use(user, "").of_user == 0) {
+            return;
+        }
+        for connection in connections.list() {
+            if user.is_none_or(|user| connection.user == *user)
+                && vhost.is_none_or(|vhost| connection.vhost == *vhost)
+            {
+                connection.outbox.request_recheck();
+            }
+        }
+    }
+
     /// Closes the connections of a deleted virtual host or user, and of a virtual host that a
     /// restore holds. Held queues would drop their publishes. Also closes a connection whose stored
     /// session another one has claimed.
     pub(super) fn close_affected_connections(&self, command: &Command, outcome: &Outcome) {
         self.check_consumers(outcome);
+        if outcome.changed {
+            self.request_rechecks(command);
+        }
         if command.is_session_change() {
             self.sessions_changed.notify_one();
             if let Some(displaced) = outcome

@@ -54,22 +54,14 @@ impl MetadataLog {
         vhost.is_some_and(|vhost| !self.rules.vhost_defaults(&self.base, vhost).is_empty())
     }
 
-    /// Adds the group of its delay queue to the declare of a delayed exchange, and `verify` to the
-    /// URIs of a link where [`crate::metadata::link_tls`] needs it. A queue's declare gets this node's
-    /// defaults, and so does a new virtual host.
+    /// Adds the group of its delay queue to the declare of a delayed exchange. A queue's declare
+    /// gets this node's defaults, and so does a new virtual host.
     pub(super) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
         if let Command::PutVhost(put) = command
             && self.new_vhost(command).is_some()
             && ClusterFeature::VhostWithLimits.is_on(&self.base)
         {
             return Cow::Owned(Command::PutVhost(self.rules.with_default_limits(put)));
-        }
-        if let Command::SetParameter(set) = command
-            && !command.is_session_change()
-        {
-            return Cow::Owned(Command::SetParameter(crate::metadata::link_tls::completed(
-                &self.base, set,
-            )));
         }
         if let Command::DeclareQueue(declare) = command
             && let Some(count) =

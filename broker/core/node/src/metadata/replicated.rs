@@ -179,6 +179,7 @@ impl MetadataLog {
         }
         for connection in self.base.connections.list() {
             connection.outbox.request_consumer_check(ConsumerCheck::All);
+            connection.outbox.request_recheck();
         }
     }
 }

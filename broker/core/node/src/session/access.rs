@@ -106,7 +106,8 @@ impl ClientSession {
         self.check_bindings(&bindings)
     }
 
-    /// Checks that the user may read the key of each binding from its exchange.
+    /// Checks that the user may read the key of each binding from its exchange. The bindings then
+    /// count as the connection's own.
     ///
     /// # Errors
     /// 403 ACCESS_REFUSED.
@@ -121,7 +122,16 @@ impl ClientSession {
                 checked = checked.and(topology.check_binding_key(actor, source, key));
             }
             checked
-        })
+        })?;
+        for binding in bindings {
+            let id = &binding.id;
+            self.remember_binding(
+                id.source.clone(),
+                id.destination.clone(),
+                id.routing_key.clone(),
+            );
+        }
+        Ok(())
     }
 
     /// Checks that the user has some permission on `resource`, if the mode requires that. As in

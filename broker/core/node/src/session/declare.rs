@@ -163,10 +163,15 @@ impl ClientSession {
             .base
             .topology()
             .history_of(&change.vhost, &change.source);
-        if let Some(history) = history.filter(|_| is_new) {
-            return self.bind_with_history(change, history);
-        }
-        self.propose_if(is_new, Command::Bind(change))
+        let source = change.source.clone();
+        let destination = change.destination.clone();
+        let key = change.routing_key.clone();
+        let record = match history.filter(|_| is_new) {
+            Some(history) => self.bind_with_history(change, history)?,
+            None => self.propose_if(is_new, Command::Bind(change))?,
+        };
+        self.remember_binding(source, destination, key);
+        Ok(record)
     }
 
     /// Removes a binding if it exists.

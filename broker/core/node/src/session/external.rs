@@ -3,17 +3,15 @@
 //! A method that needs a backend waits as it does for another node (see [`super::ask`]): the
 //! connection reads no further, and the handler runs again when the answer has arrived.
 
-use std::borrow::BorrowMut;
 use std::sync::Arc;
 
 use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Rechecks, Revoked, Task};
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Actor, ExternalPermissions, Refusal};
+use leveret_topology::{ExternalPermissions, Refusal};
 use parking_lot::Mutex;
 
-use super::channels::each;
 use super::fault::CREDENTIAL_EXPIRED;
-use super::{Channels, ClientSession, Fault, Peer, SessionChannel};
+use super::{ClientSession, Fault, Peer};
 use crate::clients::outbox::Event;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
 
@@ -186,15 +184,14 @@ impl ClientSession {
     /// Starts the periodic rechecks of an open connection's permissions.
     pub(super) fn start_rechecks(&mut self) {
         if let (Some(identity), Some(external)) = (self.identity(), &mut self.external) {
-            let (outbox, vhost) = (Arc::clone(&self.outbox), self.principal.vhost.to_string());
-            external.rechecks =
-                Rechecks::start(&external.auth, identity, vhost, move || outbox.wake());
+            let outbox = Arc::clone(&self.outbox);
+            external.rechecks = Rechecks::start(&external.auth, identity, move || outbox.wake());
         }
     }
 }
 
 fn is_impersonator(identity: &Identity) -> bool {
-    identity.tags().iter().any(|tag| tag == "impersonator")
+    identity.has_tag("impersonator")
 }
 
 impl ClientSession {
@@ -232,46 +229,38 @@ impl ClientSession {
         self.start_rechecks();
     }
 
-    /// Whether each poll must call [`ClientSession::poll_rechecks`].
-    #[inline]
-    pub(crate) fn has_rechecks(&self) -> bool {
-        self.external.is_some() && self.is_open()
-    }
-
-    /// Advances the rechecks. Returns the channels that the protocol must close, because the backend
-    /// has taken a consumer's permission away. `holds_reply` postpones that.
-    ///
-    /// # Errors
-    /// The user has lost the virtual host, and the protocol must close the connection.
-    pub(crate) fn poll_rechecks<C: BorrowMut<SessionChannel>>(
+    /// Advances the backend's rechecks. Returns whether a round has ended with refusals. `check`
+    /// runs the checks of all that the connection holds.
+    pub(super) fn poll_backend(
         &mut self,
-        channels: &Channels<C>,
-        holds_reply: bool,
-    ) -> Result<Vec<(u16, Fault)>, Fault> {
-        let is_suspended = holds_reply || self.is_waiting() || self.has_open_request();
-        let Some(external) = &mut self.external else {
-            return Ok(Vec::new());
+        check: impl FnOnce(&ClientSession, &dyn ExternalPermissions),
+    ) -> bool {
+        let Some(mut rechecks) = (self.external.as_mut()).and_then(|own| own.rechecks.take())
+        else {
+            return false;
         };
-        let consumed = || {
-            let names = each(channels).flat_map(SessionChannel::read_names);
-            names.map(str::to_owned).collect()
-        };
-        if let Some(revoked) = external.rechecks.as_mut().and_then(|it| it.poll(consumed)) {
+        let revoked = rechecks.poll(|held| check(self, held));
+        if revoked.is_some() {
             // A cached route skips the check, which also marks its permission as in use.
             self.routes.clear();
-            if !revoked.is_empty() {
-                let revoked: &Revoked = external.revoked.insert(revoked);
-                let actor = Actor::named(&self.principal.user, Some(revoked));
-                let topology = self.base.topology();
-                topology.check_vhost_access(&actor, &self.principal.vhost)?;
-            }
         }
-        // A suspended request needs its channel to finish.
-        let Some(revoked) = external.revoked.take_if(|_| !is_suspended) else {
-            return Ok(Vec::new());
-        };
-        let actor = Actor::named(&self.principal.user, Some(&revoked));
-        let refused = self.refused_consumers(&self.base.topology(), &actor, channels);
-        Ok(self.report_refused_consumers(refused))
+        let revoked = revoked.filter(|revoked| !revoked.is_empty());
+        let has_revoked = revoked.is_some();
+        if let Some(external) = &mut self.external {
+            external.rechecks = Some(rechecks);
+            external.revoked = revoked.or(external.revoked.take());
+        }
+        has_revoked
+    }
+
+    /// The backend's refusals whose consumers have not been stopped yet.
+    pub(super) fn revoked(&self) -> Option<&Revoked> {
+        self.external.as_ref()?.revoked.as_ref()
+    }
+
+    pub(super) fn forget_revoked(&mut self) {
+        if let Some(external) = &mut self.external {
+            external.revoked = None;
+        }
     }
 }

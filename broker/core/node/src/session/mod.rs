@@ -44,6 +44,7 @@ mod lookup;
 mod moved;
 pub(crate) mod originals;
 mod output;
+mod own_bindings;
 pub(crate) mod own_entries;
 mod owned_body;
 mod parts;
@@ -51,6 +52,7 @@ mod pauses;
 pub(crate) mod peers;
 pub(crate) mod principal;
 pub(crate) mod publisher;
+mod recheck;
 mod refusals;
 mod relaxed;
 pub(crate) mod renewal;
@@ -185,6 +187,8 @@ pub struct ClientSession {
     claimed: Option<Box<stored::Claimed>>,
     /// The login state, if the node has external authentication backends.
     external: Option<Box<external::External>>,
+    recheck: recheck::Recheck,
+    own_bindings: own_bindings::OwnBindings,
     /// The memory that the virtual host's connections hold, once the session is open.
     usage: Option<Arc<shares::Usage>>,
     /// The current read published a request or a reply.
@@ -284,6 +288,8 @@ impl ClientSession {
             owned_body: owned_body::OwnedBody::None,
             claimed: None,
             external: None,
+            recheck: Default::default(),
+            own_bindings: Default::default(),
             usage: None,
             publisher: Publisher::of(&parts.base, &parts.queues, Arc::clone(&outbox)),
             outbox,

@@ -7,9 +7,8 @@
 use std::borrow::BorrowMut;
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Actor, Name, Permission, Refusal, Resource, Topology};
+use leveret_topology::{Name, Permission, Resource, Topology};
 
-use super::channels::each;
 use super::{Channels, ClientSession, Credentials, Fault, SessionChannel};
 
 /// Why [`ClientSession::log_in_again`] has not succeeded. The protocol closes the connection,
@@ -50,6 +49,7 @@ impl ClientSession {
     fn adopt_login(&mut self) {
         self.has_renewed = true;
         self.routes.clear();
+        self.own_bindings.suspect();
         self.restart_external_checks();
     }
 
@@ -76,46 +76,6 @@ impl ClientSession {
             identity.forget_refusals();
         }
         Ok(checked)
-    }
-
-    /// The channels that consume from a queue which the user may not read.
-    pub(super) fn refused_consumers<C: BorrowMut<SessionChannel>>(
-        &self,
-        topology: &Topology,
-        actor: &Actor<'_>,
-        channels: &Channels<C>,
-    ) -> Vec<(u16, Refusal)> {
-        let refused = |channel: &SessionChannel| {
-            // An external backend learns of every undecided queue in one run.
-            let mut checked = Ok(());
-            for name in channel.read_names() {
-                let queue = Resource::queue(&self.principal.vhost, name);
-                checked = checked.and(topology.check_permission(actor, queue, Permission::Read));
-            }
-            Some((channel.number(), checked.err()?))
-        };
-        each(channels).filter_map(refused).collect()
-    }
-
-    /// Logs the result of [`ClientSession::refused_consumers`], and returns it for the protocol.
-    pub(super) fn report_refused_consumers(
-        &self,
-        refused: Vec<(u16, Refusal)>,
-    ) -> Vec<(u16, Fault)> {
-        let report = |(channel, refusal): (u16, Refusal)| {
-            let fault = Fault::from(refusal);
-            tracing::warn!(
-                connection = self.log_name(),
-                vhost = self.principal().vhost.as_str(),
-                user = self.principal().user.as_str(),
-                channel,
-                reason = ?fault.text,
-                "closing a channel whose consumer has lost its permission; its unacknowledged \
-                 messages are requeued"
-            );
-            (channel, fault)
-        };
-        refused.into_iter().map(report).collect()
     }
 
     /// Verifies a repeated login, which must be that of the connection's user.

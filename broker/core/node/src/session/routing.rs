@@ -21,6 +21,9 @@ pub(crate) fn queue_to_consume(
     let topology = client.base.topology();
     let resource = leveret_topology::Resource::queue(&client.principal.vhost, name);
     topology.check_permission(&client.actor(&[]), resource, Permission::Read)?;
+    if client.own_bindings.is_suspect() {
+        client.check_own_bindings(&topology, &client.actor(&client.variables()), name)?;
+    }
     let queue = topology.expect_queue(&client.principal.vhost, name)?;
     check_exclusive_access(queue, Some(client.id))?;
     queue.check_consumable()?;
@@ -53,6 +56,7 @@ pub(crate) fn route(
     };
     let vhost = client.principal.vhost.as_str();
     let mut routing = Routing::new(vhost, &exchange, publication);
+    routing.sender = Some(actor);
     let mut unchecked = extra_keys;
     let mut checked = Ok(());
     let finished = base.long_work.run(budget, |budget| {
@@ -80,6 +84,10 @@ pub(crate) fn route(
     });
     checked?;
     finished.ok_or_else(|| Budget::refusal(vhost, &exchange))?;
+    // Another user may have made the refused binding, so it fails no message that has a queue.
+    if let Some(refusal) = routing.refusal.filter(|_| routing.queues.is_empty()) {
+        return Err(refusal);
+    }
     let checks = DuplicateChecks::of(routing.rules);
     Ok((routing.queues.into(), checks, routing.is_stable))
 }

@@ -122,6 +122,20 @@ impl Topology {
         if actor.user == INTERNAL_USER {
             return Ok(());
         }
+        self.check_granted(actor, resource, permission)?;
+        if permission == Permission::Read {
+            self.check_broker_output(actor, resource)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the pattern, or asks the external backend.
+    pub(super) fn check_granted(
+        &self,
+        actor: &Actor<'_>,
+        resource: Resource<'_>,
+        permission: Permission,
+    ) -> Result<(), Refusal> {
         // Permissions refer to the default exchange as `amq.default`.
         let resource = match resource == Resource::exchange(resource.vhost, "") {
             true => Resource {

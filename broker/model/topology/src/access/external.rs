@@ -29,6 +29,9 @@ pub trait ExternalPermissions: Debug + Sync {
     /// # Errors
     /// The request is refused. The text is appended to the usual refusal, and may be empty.
     fn check(&self, request: AccessRequest<'_>) -> Result<(), String>;
+
+    /// Whether the user has a tag.
+    fn has_tag(&self, tag: &str) -> bool;
 }
 
 /// The external decision, or `None` if the stored permissions apply to `actor`.
@@ -75,6 +78,10 @@ mod tests {
     impl ExternalPermissions for Always {
         fn check(&self, _: AccessRequest<'_>) -> Result<(), String> {
             self.0.clone()
+        }
+
+        fn has_tag(&self, _: &str) -> bool {
+            false
         }
     }
 

@@ -1,11 +1,14 @@
 //! Access control: users, passwords, permissions and their checks.
 
+mod changes;
 mod checks;
+mod detours;
 mod external;
 mod password;
 mod permission;
 mod user;
 
+pub use changes::AccessChange;
 pub use checks::{Actor, INTERNAL_USER, Permission};
 pub use external::{AccessRequest, ExternalPermissions};
 pub use password::{HashingAlgorithm, PasswordHash, SALT_SIZE};

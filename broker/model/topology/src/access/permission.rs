@@ -138,6 +138,10 @@ impl TopicPattern {
         self.pattern.source()
     }
 
+    pub(crate) fn pattern(&self) -> &Pattern {
+        &self.pattern
+    }
+
     /// Whether the routing key matches. Each variable stands for exactly the text of its value.
     /// A pattern that becomes invalid matches nothing.
     ///
@@ -166,7 +170,7 @@ impl TopicPattern {
         if source.is_empty() {
             return key.is_empty();
         }
-        // The values never change the syntax, so all releases agree on the result.
+        // The values never change the syntax.
         Pattern::with_syntax(&source, self.pattern.syntax())
             .is_ok_and(|pattern| pattern.is_match(key))
     }

@@ -51,7 +51,11 @@ impl Topology {
             check_selector(&bind.arguments, may_be_long)?;
         }
         vhost.check_destination_access(bind)?;
-        Ok(vhost.binding(&bind.id()).is_some())
+        let exists = vhost.binding(&bind.id()).is_some();
+        if let Some(actor) = actor.filter(|_| !exists) {
+            self.check_forwarding_bind(actor, &exchange.info, &bind.destination)?;
+        }
+        Ok(exists)
     }
 
     /// Validates an unbind without applying it. Returns whether the binding exists. A missing

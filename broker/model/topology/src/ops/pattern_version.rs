@@ -1,28 +1,47 @@
-//! Keeps patterns that release 0.1.0 cannot compile out of the metadata until cluster version 2.
+//! Keeps patterns out of the metadata: those that RabbitMQ refuses, and until cluster version 2 those
+//! that release 0.1.0 cannot compile.
 
 use leveret_bytes::ClusterFeature;
 
 use crate::command::Command;
-use crate::pattern::{Pattern, Syntax};
+use crate::pattern::{Pattern, Syntax, check_pattern};
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
 impl Command {
-    /// The first pattern of this command that is valid only as PCRE, and so needs cluster
-    /// version 2.
-    fn pcre_pattern(&self) -> Option<&str> {
+    /// The patterns that this command stores.
+    fn patterns(&self) -> Vec<&str> {
         match self {
-            Command::SetPolicy(set) => first_pcre(&[&set.pattern]),
-            Command::SetPermissions(set) => first_pcre(&[&set.configure, &set.write, &set.read]),
-            Command::SetTopicPermissions(set) => first_pcre(&[&set.write, &set.read]),
-            _ => None,
+            Command::SetPolicy(set) => vec![&set.pattern],
+            Command::SetPermissions(set) => vec![&set.configure, &set.write, &set.read],
+            Command::SetTopicPermissions(set) => vec![&set.write, &set.read],
+            _ => Vec::new(),
         }
+    }
+
+    /// Refuses a pattern that the state machine accepts, and RabbitMQ does not. Stored commands,
+    /// exports and backups may have such a pattern, so only an operator's own command is checked.
+    ///
+    /// # Errors
+    /// 406 PRECONDITION_FAILED.
+    pub fn check_patterns(&self) -> Result<(), Refusal> {
+        for source in self.patterns() {
+            if let Err(error) = check_pattern(source)
+                && Pattern::as_before(source).is_ok()
+            {
+                let text = format!("invalid regular expression '{source}': {error}");
+                return Err(Refusal::precondition(text));
+            }
+        }
+        Ok(())
     }
 }
 
 /// The first of `sources` that is valid only as PCRE.
 pub(crate) fn first_pcre<'s>(sources: &[&'s str]) -> Option<&'s str> {
-    let is_pcre = |source: &&str| Pattern::new(source).is_ok_and(|p| p.syntax() == Syntax::Pcre);
+    let is_pcre = |source: &&str| {
+        Pattern::as_before(source).is_ok_and(|pattern| pattern.syntax() == Syntax::Translated)
+    };
     sources.iter().copied().find(is_pcre)
 }
 
@@ -35,7 +54,7 @@ impl Topology {
         if self.nodes.is_empty() || ClusterFeature::PcrePatterns.is_on(self) {
             return Ok(());
         }
-        match command.pcre_pattern() {
+        match first_pcre(&command.patterns()) {
             Some(source) => Err(Refusal::precondition(format!(
                 "the pattern '{source}' needs cluster version {}",
                 ClusterFeature::PcrePatterns.since()
@@ -95,6 +114,29 @@ mod tests {
         }
         let restored = Topology::restore(&state.topology.snapshot()).unwrap();
         assert_eq!(restored.snapshot(), state.topology.snapshot());
+    }
+
+    #[test]
+    fn policy_keeps_the_reading_of_the_version_at_which_it_was_set() {
+        let mut state = State::new();
+        let up = json!({"NodeUp": {"node": 1, "name": "a@b", "incarnation": 1}});
+        state.apply(serde_json::from_value::<Command>(up).unwrap());
+        state.apply(Command::SetClusterVersion(9));
+        state.apply(crate::DeclareQueue::new("/", "é"));
+        let set = policy("p", r"^\w+$", json!({"max-length": 1}));
+        let applies = |state: &State| {
+            let restored = Topology::restore(&state.topology.snapshot()).unwrap();
+            [&state.topology, &restored]
+                .map(|topology| topology.queue("/", "é").unwrap().policy.is_some())
+        };
+        state.apply(set.clone());
+        let vhost = state.topology.vhost("/").unwrap();
+        let changes = state.topology.access_changes(vhost);
+        assert!(matches!(&changes[..], [change] if change.kind == "policy"));
+        state.apply(Command::SetClusterVersion(10));
+        assert_eq!(applies(&state), [true; 2]);
+        state.apply(set);
+        assert_eq!(applies(&state), [false; 2]);
     }
 
     #[test]

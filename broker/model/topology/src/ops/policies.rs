@@ -74,7 +74,7 @@ impl Topology {
             .vhosts
             .get_mut(&set.vhost)
             .ok_or_else(|| no_such_vhost(&set.vhost))?;
-        let mut policy = valid_policy(set)?;
+        let mut policy = valid_policy(set, vhost.version)?;
         if ClusterFeature::PartialPolicies.is_in(vhost.version) {
             let previous = vhost.policy(&set.name, set.operator);
             policy.kept_for = policy.classes_kept(previous, set);
@@ -105,9 +105,14 @@ impl Topology {
     }
 }
 
-/// The policy that `set` describes.
-pub(super) fn valid_policy(set: &SetPolicy) -> Result<Policy, Refusal> {
-    let pattern = Pattern::new(&set.pattern).map_err(|error| {
+/// The policy that `set` describes under the rules of `version`.
+pub(super) fn valid_policy(set: &SetPolicy, version: u16) -> Result<Policy, Refusal> {
+    let pattern = if ClusterFeature::RabbitMqPolicyPatterns.is_in(version) {
+        Pattern::stored(&set.pattern)
+    } else {
+        Pattern::as_before(&set.pattern)
+    };
+    let pattern = pattern.map_err(|error| {
         let text = format!("pattern should be regular expression but is invalid: {error}");
         validation_failed(&text)
     })?;

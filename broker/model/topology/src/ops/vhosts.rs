@@ -33,7 +33,9 @@ impl Topology {
                 vhost.limits = parse_limits(&put.limits)?;
                 outcome.access_changed = !put.limits.is_empty();
                 for set in &put.policies {
-                    vhost.operator_policies.insert(valid_policy(set)?);
+                    vhost
+                        .operator_policies
+                        .insert(valid_policy(set, vhost.version)?);
                 }
             }
             vhost.insert_own_exchanges(&mut outcome);

@@ -1,15 +1,18 @@
 //! Regular expressions of permissions and policies, compiled once.
 //!
-//! A pattern is read in the syntax of `fancy_regex`, as release 0.1.0 reads it. Only a pattern that
-//! this syntax refuses is read as PCRE. So every release that accepts a pattern matches the same
-//! names with it, which keeps replicas equal during an upgrade.
+//! A pattern means what it means in RabbitMQ, which matches the bytes of a name with PCRE. Releases
+//! before 0.7.0 have another reading. It still decides which commands the
+//! state machine accepts, and what a policy from before cluster version 10 matches, because
+//! replicas and replays must agree.
 
+mod changes;
 mod outline;
 mod pcre;
 pub(crate) mod variables;
 
+use std::borrow::Cow;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use fancy_regex::{CompileError, Expr, Regex, RegexBuilder};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -49,7 +52,9 @@ thread_local! {
 pub(crate) enum Syntax {
     /// The syntax of `fancy_regex`.
     Native,
-    /// PCRE. Metadata may hold such a pattern from cluster version 2.
+    /// PCRE that matches characters. Metadata may hold such a pattern from cluster version 2.
+    Translated,
+    /// PCRE as RabbitMQ uses it. It matches bytes, unless it starts with `(*UTF8)`.
     Pcre,
 }
 
@@ -59,6 +64,8 @@ pub struct Pattern {
     source: Box<str>,
     program: Program,
     syntax: Syntax,
+    /// The program for a text with a newline, in which `$` also matches before a final one.
+    multiline: OnceLock<Option<Box<Regex>>>,
 }
 
 #[derive(Clone)]
@@ -77,45 +84,66 @@ enum Program {
 pub struct PatternError(String);
 
 impl Pattern {
-    /// Compiles a pattern; the empty one matches every name.
+    /// Compiles a pattern; the empty one matches every name. One that PCRE refuses keeps the meaning
+    /// that it had in earlier releases, so that stored patterns load. [`check_pattern`] refuses it.
     ///
     /// # Errors
     /// As [`compile_pattern`].
     pub fn new(source: &str) -> Result<Pattern, PatternError> {
+        Pattern::with_syntax(source, Syntax::Pcre).or_else(|_| Pattern::as_before(source))
+    }
+
+    /// Compiles a pattern as releases before 0.7.0 do: in the syntax of `fancy_regex`, and only if
+    /// that fails as PCRE.
+    pub(crate) fn as_before(source: &str) -> Result<Pattern, PatternError> {
         Pattern::with_syntax(source, Syntax::Native)
-            .or_else(|_| Pattern::with_syntax(source, Syntax::Pcre))
+            .or_else(|_| Pattern::with_syntax(source, Syntax::Translated))
+    }
+
+    /// Like [`Pattern::new`], but accepts only what every release accepts.
+    pub(crate) fn stored(source: &str) -> Result<Pattern, PatternError> {
+        let before = Pattern::as_before(source)?;
+        Ok(Pattern::with_syntax(source, Syntax::Pcre).unwrap_or(before))
     }
 
     /// Compiles a pattern in one syntax.
     pub(crate) fn with_syntax(source: &str, syntax: Syntax) -> Result<Pattern, PatternError> {
+        let plain = || match syntax {
+            Syntax::Native => Plain::parse(source),
+            Syntax::Translated => None,
+            Syntax::Pcre => Plain::parse(&checked(source, syntax).ok()?),
+        };
         let program = match source {
             "" | ".*" | "^.*" | ".*$" | "^.*$" => Program::Everything,
             "^$" => Program::Empty,
-            _ => match (syntax == Syntax::Native)
-                .then(|| Plain::parse(source))
-                .flatten()
-            {
+            _ => match plain() {
                 Some(plain) => Program::Plain(Arc::new(plain)),
-                None => Program::Regex(Box::new(compile(source, syntax, &|builder| {
-                    builder.backtrack_limit(BACKTRACK_STEPS_MAX);
-                })?)),
+                None => Program::Regex(Box::new(compile(source, syntax, &limit_steps)?)),
             },
         };
         Ok(Pattern {
             source: source.into(),
             program,
             syntax,
+            multiline: OnceLock::new(),
         })
     }
 
-    /// The conditions of which a matching name meets at least one.
+    /// The conditions of which a name that [`Pattern::is_match_of_line`] accepts meets at least one.
     pub(crate) fn requirements(&self) -> Vec<Requirement> {
-        match self.syntax {
-            Syntax::Native => outline::requirements(&self.source),
-            Syntax::Pcre => {
-                outline::requirements(&pcre::translate(&self.source).unwrap_or_default())
-            }
+        if self.syntax == Syntax::Native {
+            return outline::requirements(&self.source);
         }
+        let native = pcre::translate(&self.source, self.syntax).unwrap_or_default();
+        if self.matches_bytes() {
+            outline::requirements_of_bytes(&native)
+        } else {
+            outline::requirements(&native)
+        }
+    }
+
+    fn matches_bytes(&self) -> bool {
+        self.syntax == Syntax::Pcre && pcre::without_utf_verb(&self.source).is_none()
     }
 
     pub(crate) fn syntax(&self) -> Syntax {
@@ -128,25 +156,51 @@ impl Pattern {
     /// # Errors
     /// As [`Pattern::new`].
     pub fn permission(source: &str) -> Result<Pattern, PatternError> {
+        let mut pattern = Pattern::stored(source)?;
         if source.is_empty() {
-            return Ok(Pattern {
-                source: source.into(),
-                program: Program::Empty,
-                syntax: Syntax::Native,
-            });
+            pattern.program = Program::Empty;
         }
-        Pattern::new(source)
+        Ok(pattern)
     }
 
-    /// Whether the pattern is found in `name`.
-    pub fn is_match(&self, name: &str) -> bool {
+    /// Whether the pattern is found in `text`.
+    pub fn is_match(&self, text: &str) -> bool {
+        if self.syntax != Syntax::Pcre || !self.source.contains('$') || !text.contains('\n') {
+            return self.is_match_of_line(text);
+        }
+        let regex = self.multiline.get_or_init(|| {
+            let mut builder = RegexBuilder::new(&pcre::translate_for_newlines(&self.source)?);
+            limit_steps(&mut builder);
+            builder.build().ok().map(Box::new)
+        });
+        let text = self.subject(text);
+        (regex.as_ref()).is_some_and(|regex| regex.is_match(&*text).unwrap_or(false))
+    }
+
+    /// Like [`Pattern::is_match`], but `$` matches only at the very end. A declare removes the
+    /// newlines from a name.
+    pub(crate) fn is_match_of_line(&self, name: &str) -> bool {
         #[cfg(test)]
         MATCHES.set(MATCHES.get() + 1);
         match &self.program {
             Program::Everything => true,
             Program::Empty => name.is_empty(),
-            Program::Plain(plain) => plain.is_match(name),
-            Program::Regex(regex) => regex.is_match(name).unwrap_or(false),
+            Program::Plain(plain) => plain.is_match(&self.subject(name)),
+            Program::Regex(regex) => regex.is_match(&*self.subject(name)).unwrap_or(false),
+        }
+    }
+
+    /// Whether the pattern is one of the usual ways to match every name.
+    pub(crate) fn matches_everything(&self) -> bool {
+        matches!(self.program, Program::Everything)
+    }
+
+    /// The text in the form that the program matches.
+    fn subject<'t>(&self, text: &'t str) -> Cow<'t, str> {
+        if text.is_ascii() || !self.matches_bytes() {
+            Cow::Borrowed(text)
+        } else {
+            Cow::Owned(pcre::bytes_as_chars(text))
         }
     }
 
@@ -156,7 +210,12 @@ impl Pattern {
     }
 }
 
-/// Rejects patterns that could take unbounded time or memory to compile or match.
+fn limit_steps(builder: &mut RegexBuilder) {
+    builder.backtrack_limit(BACKTRACK_STEPS_MAX);
+}
+
+/// Rejects patterns that RabbitMQ refuses, or that could take unbounded time or memory to compile or
+/// match.
 ///
 /// A subroutine call (`\g<1>`) is expanded at each use, including recursive ones. A zero-width
 /// group is repeated as often as its count says. Each look-around is compiled separately, with its
@@ -166,11 +225,11 @@ impl Pattern {
 /// The pattern is invalid, is longer than 4096 bytes, refers to its own groups too often, or
 /// repeats too much.
 pub fn check_pattern(source: &str) -> Result<(), PatternError> {
-    let checked = checked(source, Syntax::Native).or_else(|_| checked(source, Syntax::Pcre));
-    checked.map(drop)
+    checked(source, Syntax::Pcre).map(drop)
 }
 
-/// Compiles a pattern in the syntax of [`Pattern`], with the options that `configure` sets.
+/// Compiles a filter of a list, with the options that `configure` sets. It is PCRE that matches
+/// characters.
 ///
 /// # Errors
 /// As [`check_pattern`], and if the compiled pattern is too large.
@@ -178,7 +237,7 @@ pub fn compile_pattern(
     source: &str,
     configure: &dyn Fn(&mut RegexBuilder),
 ) -> Result<Regex, PatternError> {
-    compile(source, Syntax::Native, configure).or_else(|_| compile(source, Syntax::Pcre, configure))
+    compile(source, Syntax::Translated, configure)
 }
 
 /// Returns a pattern in the syntax of `fancy_regex`, if it is within the limits.
@@ -189,7 +248,7 @@ fn checked(source: &str, syntax: Syntax) -> Result<String, PatternError> {
     }
     let native = match syntax {
         Syntax::Native => source.to_owned(),
-        Syntax::Pcre => pcre::translate(source)
+        Syntax::Translated | Syntax::Pcre => pcre::translate(source, syntax)
             .ok_or_else(|| refused("a character class or an escape is invalid or incomplete"))?,
     };
     let tree = Expr::parse_tree(&native).map_err(describe)?;
@@ -210,7 +269,7 @@ fn size(expr: &Expr, syntax: Syntax) -> usize {
         |class: &str| class.is_ascii() && !class.contains("\\p") && !class.contains("\\P");
     match expr {
         Expr::Literal { val, .. } => val.len(),
-        Expr::Delegate { inner, .. } if syntax == Syntax::Pcre && is_ascii(inner) => {
+        Expr::Delegate { inner, .. } if syntax != Syntax::Native && is_ascii(inner) => {
             ASCII_CLASS_SIZE
         }
         Expr::Delegate { .. } => CLASS_SIZE,
@@ -253,7 +312,7 @@ fn describe(error: fancy_regex::Error) -> PatternError {
 
 impl PartialEq for Pattern {
     fn eq(&self, other: &Self) -> bool {
-        self.source == other.source
+        self.source == other.source && self.syntax == other.syntax
     }
 }
 
@@ -263,17 +322,35 @@ impl fmt::Debug for Pattern {
     }
 }
 
+/// The stored form of a policy's pattern. The permission types store only the text.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum StoredPattern<'a> {
+    AsBefore(Cow<'a, str>),
+    /// From cluster version 10.
+    Pcre {
+        pcre: Cow<'a, str>,
+    },
+}
+
 impl Serialize for Pattern {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.source)
+        let source = Cow::Borrowed(self.source());
+        let stored = match self.syntax {
+            Syntax::Native | Syntax::Translated => StoredPattern::AsBefore(source),
+            Syntax::Pcre => StoredPattern::Pcre { pcre: source },
+        };
+        stored.serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Pattern {
-    /// Compiles a policy's pattern. The permission types have their own deserializers.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let source = String::deserialize(deserializer)?;
-        Pattern::new(&source).map_err(serde::de::Error::custom)
+        let compiled = match StoredPattern::deserialize(deserializer)? {
+            StoredPattern::AsBefore(source) => Pattern::as_before(&source),
+            StoredPattern::Pcre { pcre } => Pattern::with_syntax(&pcre, Syntax::Pcre),
+        };
+        compiled.map_err(serde::de::Error::custom)
     }
 }
 
@@ -344,15 +421,50 @@ mod tests {
     }
 
     #[test]
-    fn patterns_of_the_first_release_keep_their_meaning() {
-        for (source, name) in [
-            (r"^\w$", "é"),
-            ("^[a[bc]]$", "c"),
-            (r"\<a", "a"),
-            (r"^\h$", "f"),
+    fn forms_of_both_syntaxes_mean_what_they_mean_in_rabbitmq() {
+        for (source, only_before, only_now) in [
+            (r"^\w+$", "é", "a\n"),
+            (r"^\D\D$", "éa", "٣"),
+            ("^[a[bc]]$", "c", "[]"),
+            ("^[^a&&b]$|^[c&&d]{2}$", "&", "&c"),
+            ("^[a~~b]{2}|^x[^~~]y", "", "~~"),
+            (r"\<a", "a", "<a"),
+            (r"^\h$", "f", " "),
+            (r"^\V\v$", "", "a\r"),
+            ("^.$|^x..$", "é", "xé"),
+            ("^é?$|^[ü]{2}!$", "üü!", "ü!"),
+            ("^a{,2}$", "aa", "a{,2}"),
+            ("(?i)^k$", "\u{212a}", "K\n"),
+            ("^(?!a$)a|^b$", "a\n", "b\n"),
+            ("^.*$|^x$", "", "a\n"),
         ] {
-            let pattern = Pattern::new(source).unwrap();
-            assert!(pattern.is_match(name), "{source}");
+            let now = Pattern::permission(source).unwrap();
+            let before = Pattern::as_before(source).unwrap();
+            assert!(now.is_match(only_now), "{source}");
+            if !only_before.is_empty() {
+                assert!(before.is_match(only_before), "{source}");
+                assert!(!now.is_match(only_before), "{source}");
+            }
+        }
+    }
+
+    #[test]
+    fn form_that_only_rust_has_is_refused_and_still_loads() {
+        for (source, name) in [(r"^\u0061$", "a"), (r"^\x{100}$", "Ā"), ("(?R)a", "a")] {
+            assert!(check_pattern(source).is_err(), "{source}");
+            let stored = Pattern::permission(source).unwrap();
+            assert!(stored.is_match(name), "{source}");
+        }
+    }
+
+    #[test]
+    fn stored_form_keeps_the_reading() {
+        let source = r"^\w$";
+        for pattern in [Pattern::as_before(source), Pattern::new(source)].map(Result::unwrap) {
+            let json = serde_json::to_string(&pattern).unwrap();
+            let loaded: Pattern = serde_json::from_str(&json).unwrap();
+            assert_eq!(loaded.is_match("é"), json.starts_with('"'), "{json}");
+            assert_eq!(loaded, pattern);
         }
     }
 

@@ -134,6 +134,29 @@ pub(crate) fn requirements(native: &str) -> Vec<Requirement> {
         .collect()
 }
 
+/// Like [`requirements`], for a pattern whose characters stand for bytes.
+pub(super) fn requirements_of_bytes(native: &str) -> Vec<Requirement> {
+    let mut branches = branches_of(native);
+    for branch in &mut branches {
+        let as_byte = |symbol: &Symbol| match symbol {
+            Symbol::Char(byte) => u8::try_from(*byte).ok(),
+            _ => None,
+        };
+        let mut decoded = Vec::with_capacity(branch.len());
+        for run in branch.chunk_by(|one, next| as_byte(one).and(as_byte(next)).is_some()) {
+            match run.iter().map(as_byte).collect::<Option<Vec<u8>>>() {
+                Some(bytes) => match String::from_utf8(bytes) {
+                    Ok(text) => decoded.extend(text.chars().map(Symbol::Char)),
+                    Err(_) => decoded.push(Symbol::Unknown),
+                },
+                None => decoded.extend_from_slice(run),
+            }
+        }
+        *branch = decoded;
+    }
+    branches.iter().map(|branch| requirement(branch)).collect()
+}
+
 /// A pattern of only characters, dots and anchors.
 pub(super) struct Plain {
     is_at_start: bool,
@@ -190,7 +213,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::pattern::{Pattern, compile_pattern};
+    use crate::pattern::{Pattern, Syntax, compile};
 
     fn joined(parts: &'static str, count: usize) -> impl Strategy<Value = String> {
         let part = prop::sample::select(Vec::from_iter(parts.split(' ')));
@@ -208,9 +231,11 @@ mod tests {
         #[test]
         fn shortcuts_agree_with_the_regular_expression(
             source in joined(r"^ ^ $ $ abk abk B é . \. \ .* ? | (abk|B) (?i) (?m) (?!B) \Q {", 6),
+            syntax in prop::sample::select(vec![Syntax::Native, Syntax::Translated, Syntax::Pcre]),
             names in prop::collection::vec(joined("abk abk AB\u{212a} B b é . \n", 4), 100),
         ) {
-            let (pattern, regex) = (Pattern::new(&source), compile_pattern(&source, &|_| ()));
+            let pattern = Pattern::with_syntax(&source, syntax);
+            let regex = compile(&source, syntax, &|_| ());
             prop_assert_eq!(pattern.is_ok(), regex.is_ok());
             let (Ok(pattern), Ok(regex)) = (pattern, regex) else { return Ok(()) };
             prop_assume!(source != "^.*$");
@@ -220,8 +245,8 @@ mod tests {
                     Requirement::Name(only) => **only == *name,
                     Requirement::Grams(all) => all.iter().all(|gram| grams_of(&name).contains(gram)),
                 };
-                let matches = regex.is_match(name.as_str()).unwrap();
-                prop_assert_eq!(pattern.is_match(&name), matches, "{:?}", name);
+                let matches = regex.is_match(&*pattern.subject(&name)).unwrap();
+                prop_assert_eq!(pattern.is_match_of_line(&name), matches, "{:?}", name);
                 prop_assert!(!matches || requirements.iter().any(is_met), "{:?}", name);
             }
         }

@@ -2,8 +2,16 @@
 //!
 //! The two differ in escapes and character classes, so the translation rewrites those and copies
 //! the rest. As in PCRE, `\w`, `\d` and `\s` match only ASCII characters.
+//!
+//! To match bytes, each byte of the pattern and of the name becomes the character with its number.
+//! The result for [`Syntax::Translated`] must never change, because replays depend on it.
 
 use std::fmt::Write;
+
+use super::Syntax;
+
+/// The end of the text, or the place before a final newline.
+const BEFORE_FINAL_NEWLINE: &str = r"(?=\n?\z)";
 
 /// The meaning of a character or an escape sequence.
 enum Atom {
@@ -17,26 +25,74 @@ enum Atom {
     Other(String),
 }
 
-/// Returns the translation of `source`, or `None` if a class or an escape is incomplete.
-pub(super) fn translate(source: &str) -> Option<String> {
+/// The rest of a pattern that asks to match characters instead of bytes.
+pub(super) fn without_utf_verb(source: &str) -> Option<&str> {
     let verbs = ["(*UTF8)", "(*UTF)"];
-    let rest = verbs.iter().find_map(|verb| source.strip_prefix(verb));
+    verbs.iter().find_map(|verb| source.strip_prefix(verb))
+}
+
+/// A text with one character for each byte of `text`.
+pub(super) fn bytes_as_chars(text: &str) -> String {
+    text.bytes().map(char::from).collect()
+}
+
+/// Returns the translation of `source`, or `None` if a class or an escape is invalid or incomplete.
+/// Its `$` matches only at the very end, which needs no backtracking.
+pub(super) fn translate(source: &str, syntax: Syntax) -> Option<String> {
+    translate_with(source, syntax, "$")
+}
+
+/// Like [`translate`] for [`Syntax::Pcre`], but `$` also matches before a final newline.
+pub(super) fn translate_for_newlines(source: &str) -> Option<String> {
+    let end = format!("(?:$|{BEFORE_FINAL_NEWLINE})");
+    translate_with(source, Syntax::Pcre, &end)
+}
+
+fn translate_with(source: &str, syntax: Syntax, end: &str) -> Option<String> {
+    let is_strict = syntax == Syntax::Pcre;
+    let characters = without_utf_verb(source);
+    let bytes = (is_strict && characters.is_none()).then(|| bytes_as_chars(source));
     let mut reader = Reader {
-        rest: rest.unwrap_or(source),
+        rest: bytes.as_deref().or(characters).unwrap_or(source),
         quoting: false,
+        matches_bytes: bytes.is_some(),
     };
     let mut out = String::new();
     while reader.has_more() {
         match reader.atom(false)? {
             Atom::Plain('[') => write_class(&mut reader, &mut out)?,
             Atom::Plain('(') if reader.eat("?#") => _ = reader.until(")")?,
+            Atom::Plain('(') if is_strict && starts_foreign_group(reader.rest) => return None,
+            Atom::Plain('{') if is_strict && !starts_repetition(reader.rest) => {
+                write_literal('{', &mut out);
+            }
+            Atom::Plain('$') => out.push_str(end),
             Atom::Set(set) => write!(out, "[{set}]").ok()?,
             Atom::Plain(operator) => out.push(operator),
             Atom::Literal(literal) => write_literal(literal, &mut out),
-            Atom::Other(text) => out.push_str(&text),
+            Atom::Other(text) => match text.as_str() {
+                r"\u" | r"\U" if is_strict => return None,
+                r"\Z" if is_strict => out.push_str(BEFORE_FINAL_NEWLINE),
+                _ => out.push_str(&text),
+            },
         }
     }
     Some(out)
+}
+
+/// Whether the text after a `(` has a flag or an operator that means something else in PCRE.
+fn starts_foreign_group(rest: &str) -> bool {
+    let is_shared_flag = |flag| "imsxU-".contains(flag);
+    let flags = rest.strip_prefix('?').unwrap_or_default();
+    (flags.trim_start_matches(is_shared_flag)).starts_with(['R', 'u', '~'])
+}
+
+/// Whether the text after a `{` is that of `{1}`, `{1,}` or `{1,2}`. Any other brace is a literal.
+fn starts_repetition(rest: &str) -> bool {
+    let is_digit = |digit: char| digit.is_ascii_digit();
+    let after_least = rest.trim_start_matches(is_digit);
+    let most = after_least.strip_prefix(',').unwrap_or(after_least);
+    rest.starts_with(is_digit) && most.trim_start_matches(is_digit).starts_with('}')
 }
 
 fn write_literal(literal: char, out: &mut String) {
@@ -94,6 +150,8 @@ struct Reader<'a> {
     rest: &'a str,
     /// Whether the reader is between `\Q` and `\E`.
     quoting: bool,
+    /// Whether a character stands for a byte, so that none is above 255.
+    matches_bytes: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -168,9 +226,11 @@ impl<'a> Reader<'a> {
     /// Reads an escape sequence whose backslash has been read.
     fn escape(&mut self, in_class: bool) -> Option<Atom> {
         let set = |set: &str| Some(Atom::Set(set.to_owned()));
+        let matches_bytes = self.matches_bytes;
         let code = |digits: &str, radix| {
             let code = u32::from_str_radix(&format!("0{digits}"), radix).ok()?;
-            char::from_u32(code).map(Atom::Literal)
+            let fits = !matches_bytes || u8::try_from(code).is_ok();
+            char::from_u32(code).filter(|_| fits).map(Atom::Literal)
         };
         // Outside a class, one or two digits are a backreference unless the first is 0.
         let start = self.rest;
@@ -259,6 +319,9 @@ mod tests {
             assert_eq!(pattern.syntax(), Syntax::Pcre, "{source}");
             assert!(pattern.is_match(matching), "{source} {matching}");
             assert!(!pattern.is_match(other), "{source} {other}");
+            let before = Pattern::as_before(source).unwrap();
+            assert_eq!(before.syntax(), Syntax::Translated, "{source}");
+            assert!(before.is_match(matching) && !before.is_match(other));
         }
     }
 
@@ -272,7 +335,8 @@ mod tests {
     proptest! {
         #[test]
         fn translation_never_panics(source in r"[\\\[\]{}()?#:^QEpgxco0189é-]{0,16}") {
-            super::translate(&source);
+            super::translate(&source, Syntax::Translated);
+            super::translate(&source, Syntax::Pcre);
         }
 
         #[test]

@@ -120,11 +120,12 @@ impl Policy {
         if is_exempt && !crate::is_restore_policy(&self.name) {
             return false;
         }
-        self.apply_to.covers_queues(kind) && self.pattern.is_match(name)
+        self.apply_to.covers_queues(kind) && self.pattern.is_match_of_line(name)
     }
 
     /// Whether the policy matches an exchange of this name, regardless of priority.
     pub fn matches_exchange(&self, name: &str) -> bool {
-        matches!(self.apply_to, ApplyTo::All | ApplyTo::Exchanges) && self.pattern.is_match(name)
+        matches!(self.apply_to, ApplyTo::All | ApplyTo::Exchanges)
+            && self.pattern.is_match_of_line(name)
     }
 }

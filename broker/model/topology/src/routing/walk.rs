@@ -10,6 +10,7 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use super::{Cursor, Message, Publication, Target};
+use crate::access::Actor;
 use crate::budget::{Budget, Interruption};
 use crate::dedup::{DedupRule, RouteGraph, Vertex};
 use crate::model::{Name, QueueInfo, Resource};
@@ -71,6 +72,15 @@ pub struct Routing<'a> {
     pub rules: Vec<DedupRule>,
     /// The route depends only on the routing keys, and so may be cached.
     pub is_stable: bool,
+    /// The first refusal of `sender` that has kept the message out of a topic exchange.
+    pub refusal: Option<Refusal>,
+    /// The publisher. Its topic permissions apply to the exchanges behind the first.
+    pub sender: Option<Actor<'a>>,
+    /// The user whose queue dead-letters the message. Its topic permissions apply to the first
+    /// exchange.
+    pub author: Option<&'a str>,
+    /// The work of permission checks that the budget has not been charged for yet.
+    check_steps: usize,
     vhost: &'a str,
     message: Message<'a>,
     itinerary: Itinerary<'a>,
@@ -95,6 +105,10 @@ impl<'a> Routing<'a> {
             queues: Vec::new(),
             rules: Vec::new(),
             is_stable: true,
+            refusal: None,
+            sender: None,
+            author: None,
+            check_steps: 0,
             vhost,
             message: Message::new(message),
             itinerary: Itinerary {
@@ -124,7 +138,7 @@ impl<'a> Routing<'a> {
             self.version = Some(topology.version());
             self.graph = vhost.has_dedup_exchanges().then(RouteGraph::default);
         }
-        let result = self.walk(vhost, budget);
+        let result = self.walk(topology, vhost, budget);
         if result != Err(Interruption::Paused) || self.queues.len() > 2 * self.distinct_queues {
             self.remove_duplicates();
         }
@@ -150,13 +164,29 @@ impl<'a> Routing<'a> {
         self.distinct_queues = self.queues.len();
     }
 
-    fn walk(&mut self, vhost: &VHost, budget: &mut Budget) -> Result<(), Interruption> {
+    fn walk(
+        &mut self,
+        topology: &Topology,
+        vhost: &VHost,
+        budget: &mut Budget,
+    ) -> Result<(), Interruption> {
         while let Some(name) = self.itinerary.get(self.current) {
+            budget.spend(std::mem::take(&mut self.check_steps))?;
             budget.begin_unit(EXCHANGE_STEPS)?;
             if name.is_empty() && self.current == 0 {
                 self.route_by_name(vhost, budget)?;
             } else if let Some(exchange) = vhost.exchanges.get(name) {
-                self.visit(vhost, exchange, budget)?;
+                if let Some(author) = self.author.filter(|_| self.current == 0) {
+                    let author = Actor::named(author, None);
+                    let keys = self.message.publication.routing_keys;
+                    let steps = &mut self.check_steps;
+                    if (topology.check_forwarding(vhost, &author, &exchange.info, keys, steps))
+                        .is_err()
+                    {
+                        return Ok(());
+                    }
+                }
+                self.visit(topology, vhost, exchange, budget)?;
             }
             self.current += 1;
             self.cursor = Cursor::default();
@@ -180,11 +210,37 @@ impl<'a> Routing<'a> {
 
     fn visit(
         &mut self,
+        topology: &Topology,
         vhost: &VHost,
         exchange: &ExchangeEntry,
         budget: &mut Budget,
     ) -> Result<(), Interruption> {
+        let is_other = |user: &&str| self.sender.is_none_or(|sender| sender.user != *user);
+        let declarer = exchange.info.declared_by.as_deref().filter(is_other);
+        let declarer = declarer.map(|user| Actor::named(user, None));
+        let may_be_limited = !vhost.topic_permissions.is_empty()
+            || self.sender.is_some_and(|sender| sender.external.is_some());
+        // A table reports a target once for each key and binding.
+        let mut verdicts = FxHashMap::default();
         let mut found = |target| {
+            if may_be_limited && let Target::Exchange(slot) = target {
+                let is_allowed = *verdicts.entry(slot).or_insert_with(|| {
+                    let next = &vhost.exchanges[slot].info;
+                    let keys = self.message.publication.routing_keys;
+                    let mut refusal_of = |actor: Actor<'_>| {
+                        let steps = &mut self.check_steps;
+                        (topology.check_forwarding(vhost, &actor, next, keys, steps)).err()
+                    };
+                    if let Some(refusal) = self.sender.and_then(&mut refusal_of) {
+                        self.refusal.get_or_insert(refusal);
+                        return false;
+                    }
+                    declarer.and_then(refusal_of).is_none()
+                });
+                if !is_allowed {
+                    return;
+                }
+            }
             let vertex = match target {
                 Target::Queue(slot) => {
                     let queue = &vhost.queues[slot];

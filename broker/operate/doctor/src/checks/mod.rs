@@ -1,5 +1,6 @@
 //! The rules that turn facts into findings.
 
+mod access;
 mod agents;
 mod arguments;
 mod calls;
@@ -35,6 +36,7 @@ pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
     federation::check(facts, scope, &mut findings);
     groups::check(facts, scope, &mut findings);
     queues::check(facts, scope, &mut findings);
+    access::check(facts, scope, &mut findings);
     agents::check(facts, &mut findings);
     arguments::check(facts, scope, &mut findings);
     clients::check(facts, scope, &mut findings);

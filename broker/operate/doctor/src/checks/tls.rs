@@ -1,4 +1,4 @@
-//! Findings about certificate files, and about links that do not verify their server.
+//! Findings about certificate files, and about links that an earlier release has not verified.
 
 use crate::diagnosis::Severity::{Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
@@ -37,14 +37,14 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
             quoted(name),
             quoted(vhost)
         );
-        let predicate = "does not verify its server's certificate";
-        let evidence =
-            "An earlier release stored it. It sends its password to any server at that address.";
+        let predicate = "has run without verifying its server's certificate";
+        let evidence = "An earlier upgrade wrote verify=verify_none&set_by=upgrade into its URI. \
+                        From release 0.7.0 on that is ignored, so the link fails if it cannot verify.";
         let mut finding = Finding::new(Kind::UnverifiedLink, Warning, subject, predicate)
             .because(evidence.to_owned())
             .fix(
-                "Set it again with verify=verify_peer, and cacertfile for a private CA. To accept \
-                 the risk, set verify=verify_none without set_by=upgrade. This lists the URIs.",
+                "Set it again without those two parameters, and with cacertfile for a private CA. \
+                 To accept any server, remove only set_by=upgrade. This lists the URIs.",
                 ctl("list_parameters", Some(("vhost", vhost)), &[]),
             );
         finding.vhost = Some(vhost.clone());

@@ -79,13 +79,15 @@ impl<B: Backend> Operations<B> {
 impl<B: Backend> PermissionsHandle<B> {
     /// Sets the patterns for queues and exchanges.
     pub fn set(self, configure: &str, write: &str, read: &str) -> Result {
-        self.backend.commit(Command::SetPermissions(SetPermissions {
+        let set = Command::SetPermissions(SetPermissions {
             user: self.user,
             vhost: self.vhost,
             configure: configure.to_owned(),
             write: write.to_owned(),
             read: read.to_owned(),
-        }))
+        });
+        set.check_patterns()?;
+        self.backend.commit(set)
     }
 
     /// Revokes the user's access to the virtual host.
@@ -97,14 +99,15 @@ impl<B: Backend> PermissionsHandle<B> {
 
     /// Sets the patterns for the routing keys of an exchange.
     pub fn set_topic(self, exchange: &str, write: &str, read: &str) -> Result {
-        let set = SetTopicPermissions {
+        let set = Command::SetTopicPermissions(SetTopicPermissions {
             user: self.user,
             vhost: self.vhost,
             exchange: Name::from(exchange),
             write: write.to_owned(),
             read: read.to_owned(),
-        };
-        self.backend.commit(Command::SetTopicPermissions(set))
+        });
+        set.check_patterns()?;
+        self.backend.commit(set)
     }
 
     /// Removes the topic permissions for one exchange, or for all.

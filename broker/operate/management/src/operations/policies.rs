@@ -18,7 +18,9 @@ impl<B: Backend> Operations<B> {
     pub fn set_policy(&self, set: SetPolicy) -> Result<bool> {
         let vhost = self.vhost(&set.vhost)?;
         let is_new = vhost.read(|vhost| vhost.policy(&set.name, set.operator).is_none())?;
-        self.0.commit(Command::SetPolicy(set))?;
+        let set = Command::SetPolicy(set);
+        set.check_patterns()?;
+        self.0.commit(set)?;
         Ok(is_new)
     }
 }

@@ -349,7 +349,7 @@ impl ClientProtocol for Connection {
             Notice::Close(fault) if fault.code == ReplyCode::ConnectionForced => {
                 self.end(true, &fault.text)
             }
-            // An external backend has revoked a permission.
+            // The user has lost a permission.
             Notice::Close(fault) | Notice::ChannelFailed(_, fault) => {
                 self.close_with(Code::ACCESS_REFUSED, &fault.text)
             }

@@ -129,8 +129,8 @@ fn enters_other_vhost(uri: &Value, own: &str) -> bool {
     }
 }
 
-/// The links of metadata at `version` that lack a mark, each with all of its marks. Members that
-/// migrate at the same time therefore propose the same values.
+/// The links of metadata at `version` that lack their mark, each with that mark. Members that
+/// migrate at the same time propose the same values.
 fn marked_links(topology: &Topology, version: Version) -> Vec<SetParameter> {
     let mut links = link_tls::links(topology);
     links.retain_mut(|link| {
@@ -146,9 +146,6 @@ fn marked_links(topology: &Topology, version: Version) -> Vec<SetParameter> {
                 "a federation upstream reads another virtual host without a password; its links do \
                  not run. If that is intended, set it again without needs-review"
             );
-        }
-        if !ClusterFeature::StoredLinkExemptions.is_in(version) {
-            link_tls::exempt(&mut link.value);
         }
         link.value != stored
     });

@@ -181,6 +181,7 @@ impl Attempt {
         let source = Arc::clone(&self.source);
         loop {
             let mut routing = Routing::new(&source.vhost, exchange, publication);
+            routing.author = source.dead_letter_author();
             let mut budget = Budget::default();
             let is_complete = groups.base.complete_routing(&mut routing, &mut budget);
             self.steps += budget.used();

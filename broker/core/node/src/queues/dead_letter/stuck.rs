@@ -359,7 +359,14 @@ fn may_have_new_routes(groups: &Queues, queue: &QueueInfo, from: u64, to: u64) -
 fn describe(groups: &Queues, source: &QueueInfo, obstacle: Obstacle) -> String {
     match obstacle {
         Obstacle::Unroutable if source.passes_messages_on() => {
-            "no route to a queue that can take them".to_owned()
+            let text = "no route to a queue that can take them";
+            match groups.base.topology().limited_author(source) {
+                Some(user) => format!(
+                    "{text}, or the topic permissions of user '{}' refuse their keys",
+                    user.escape_debug()
+                ),
+                None => text.to_owned(),
+            }
         }
         Obstacle::Unroutable if source.settings.has_default_delivery_limit => {
             "they exceed the default delivery limit, and the queue has no dead-letter exchange"

@@ -20,14 +20,7 @@ const TRUSTED_TAGS: [&str; 3] = ["administrator", "impersonator", "policymaker"]
 impl ClientSession {
     /// Gives a mover's deliveries the header `BCC`, if its user may see those keys.
     pub fn deliver_hidden_keys(&mut self) {
-        let has_tag = |wanted: &str| match self.identity() {
-            Some(identity) => identity.tags().iter().any(|tag| tag == wanted),
-            None => {
-                let topology = self.base.topology();
-                let user = topology.user(&self.principal.user);
-                user.is_some_and(|user| user.has_tag(wanted))
-            }
-        };
+        let has_tag = |tag| self.has_tag(tag);
         self.gets_hidden_keys = self.carries_originals() || TRUSTED_TAGS.into_iter().any(has_tag);
     }
 }

@@ -421,11 +421,14 @@ fn withhold_cancellations(protocol: &mut impl ClientProtocol, events: &mut Vec<E
     }
 }
 
-/// Closes what an external backend no longer permits.
+/// Closes what the user may no longer use.
 fn recheck_permissions(protocol: &mut impl ClientProtocol) {
     let postpones = is_suspended(protocol);
     let (client, channels, _) = protocol.split();
-    match client.poll_rechecks(channels, postpones) {
+    let rechecked = client.poll_rechecks(channels, postpones);
+    // That check also runs between frames, and repeats this one.
+    client.driver.is_consumer_check_due |= client.recheck.is_postponed();
+    match rechecked {
         Ok(refused) => fail_channels(protocol, refused),
         Err(fault) => protocol.notify(Notice::Close(fault)),
     }
@@ -436,6 +439,9 @@ fn recheck_permissions(protocol: &mut impl ClientProtocol) {
 fn check_consumers_if_due(protocol: &mut impl ClientProtocol) {
     if protocol.client().driver.is_consumer_check_due {
         consumers::check(protocol);
+        if protocol.client().has_rechecks() {
+            recheck_permissions(protocol);
+        }
     }
 }
 

@@ -223,7 +223,7 @@ pub enum Notice {
     /// Like `ConsumerCancelled`, for a consumer timeout or for forbidden automatic acks.
     ConsumerFailed(u64, Fault),
     /// The channel with this number must be closed: it has exceeded the consumer timeout, or lost
-    /// the permission to read a queue.
+    /// the permission for a consumer.
     ChannelFailed(u16, Fault),
     /// The connection must be closed.
     Close(Fault),

@@ -194,7 +194,6 @@ impl Definitions {
                 let vhost = topology.vhost(&set.vhost);
                 if let Some(present) = vhost.and_then(|v| v.parameter(&set.component, &set.name)) {
                     keep_passwords(&mut set.value, present);
-                    crate::metadata::link_tls::keep_exempt_passwords(&mut set.value, present);
                     if loses_password(&set.value, present) {
                         import.warnings.push(format!(
                             "{}: it stays unchanged, because the file has another URI without its \

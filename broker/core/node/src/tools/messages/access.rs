@@ -12,12 +12,23 @@ use super::external::{BACKEND_TIMEOUT, ExternalUser, SavedLogin};
 use super::{Messages, Result};
 use crate::queues::search::unavailable;
 
+/// The tags that open the HTTP API, or allow more in a job.
+const ACCESS_TAGS: [&str; 5] = [
+    "management",
+    "policymaker",
+    "monitoring",
+    "administrator",
+    "impersonator",
+];
+
 /// The user on whose behalf a message tool runs.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub(super) name: String,
     pub(super) may_impersonate: bool,
     pub(super) is_administrator: bool,
+    /// The tags that the stored user had, and must keep for as long as its job runs.
+    stored_tags: Vec<String>,
     pub(super) external: Option<Arc<ExternalUser>>,
     /// The caller polls the job that it starts, and the job ends if the polls do.
     pub(super) is_attending: bool,
@@ -29,6 +40,8 @@ pub(super) struct SavedCaller {
     name: String,
     may_impersonate: bool,
     is_administrator: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    stored_tags: Vec<String>,
     /// Set if an external backend decides the permissions.
     login: Option<SavedLogin>,
 }
@@ -39,6 +52,7 @@ impl SavedCaller {
             name: caller.name.clone(),
             may_impersonate: caller.may_impersonate,
             is_administrator: caller.is_administrator,
+            stored_tags: caller.stored_tags.clone(),
             login: caller
                 .external
                 .as_ref()
@@ -52,6 +66,7 @@ impl SavedCaller {
             name: self.name.clone(),
             may_impersonate: self.may_impersonate,
             is_administrator: self.is_administrator,
+            stored_tags: self.stored_tags.clone(),
             external: self
                 .login
                 .clone()
@@ -68,6 +83,7 @@ impl Caller {
             name: INTERNAL_USER.to_owned(),
             may_impersonate: true,
             is_administrator: true,
+            stored_tags: Vec::new(),
             external: None,
             is_attending: false,
         }
@@ -90,7 +106,10 @@ impl Caller {
         let may_impersonate = tags
             .iter()
             .any(|tag| tag == "impersonator" || tag == "administrator");
+        let are_stored = (identity.as_ref()).is_none_or(|identity| identity.has_stored_tags());
+        let is_needed = |tag: &&String| are_stored && ACCESS_TAGS.contains(&tag.as_str());
         Caller {
+            stored_tags: tags.iter().filter(is_needed).cloned().collect(),
             name: name.to_owned(),
             may_impersonate,
             is_administrator: tags.iter().any(|tag| tag == "administrator"),
@@ -118,6 +137,26 @@ impl Caller {
                 self.name
             ))),
             false => Ok(()),
+        }
+    }
+
+    pub(super) fn actor(&self) -> Actor<'_> {
+        let external = self.external.as_deref();
+        Actor::named(
+            &self.name,
+            external.map(|user| user as &dyn ExternalPermissions),
+        )
+    }
+
+    fn check_tags(&self, topology: &Topology) -> Result<()> {
+        let user = topology.user(&self.name);
+        let has_tag = |tag: &str| user.is_some_and(|user| user.has_tag(tag));
+        match self.stored_tags.iter().find(|tag| !has_tag(tag)) {
+            Some(tag) if !has_tag("administrator") => Err(Refusal::access(format!(
+                "user '{}' has lost the tag {tag}",
+                self.name
+            ))),
+            _ => Ok(()),
         }
     }
 
@@ -197,35 +236,38 @@ impl Messages {
         vhost: &str,
         check: &dyn Fn(&Topology, &Actor<'_>) -> Result<()>,
     ) -> Result<()> {
-        let external = caller.external.as_deref();
-        let external = external.map(|user| user as &dyn ExternalPermissions);
-        let actor = Actor::named(&caller.name, external);
-        let check = || {
-            let topology = self.base.topology();
-            topology
-                .check_vhost_access(&actor, vhost)
-                .map_err(|refusal| Refusal::access(refusal.text))?;
-            check(&topology, &actor)
-        };
-        let Some(user) = &caller.external else {
-            return check();
-        };
+        let actor = caller.actor();
         loop {
-            let result = check();
-            let waiting = user
-                .identity
-                .get()
-                .filter(|identity| identity.has_unresolved());
-            let Some((identity, auth)) = waiting.zip(self.rules.auth()) else {
+            let topology = self.base.topology();
+            let result = topology
+                .check_vhost_access(&actor, vhost)
+                .map_err(|refusal| Refusal::access(refusal.text))
+                .and_then(|()| caller.check_tags(&topology))
+                .and_then(|()| check(&topology, &actor));
+            drop(topology);
+            if !self.ask_backend(caller)? {
                 return result;
-            };
-            let (identity, (sender, answers)) =
-                (Arc::clone(identity), crossbeam_channel::bounded(1));
-            let _task =
-                auth.spawn(async move { sender.send(identity.resolve().await.is_ok()).is_ok() });
-            if leveret_host::sync::receive(&answers, BACKEND_TIMEOUT) != Some(true) {
-                return Err(unavailable("an authentication backend failed; see the log"));
             }
         }
+    }
+
+    /// Obtains the decisions that checks have lacked, and returns whether there were any. Blocks.
+    pub(super) fn ask_backend(&self, caller: &Caller) -> Result<bool> {
+        let identity = caller
+            .external
+            .as_ref()
+            .and_then(|user| user.identity.get());
+        let waiting = identity.filter(|identity| identity.has_unresolved());
+        let Some((identity, auth)) = waiting.zip(self.rules.auth()) else {
+            return Ok(false);
+        };
+        let identity = Arc::clone(identity);
+        let (sender, answers) = crossbeam_channel::bounded(1);
+        let _task =
+            auth.spawn(async move { sender.send(identity.resolve().await.is_ok()).is_ok() });
+        if leveret_host::sync::receive(&answers, BACKEND_TIMEOUT) != Some(true) {
+            return Err(unavailable("an authentication backend failed; see the log"));
+        }
+        Ok(true)
     }
 }

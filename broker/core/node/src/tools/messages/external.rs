@@ -153,4 +153,8 @@ impl ExternalPermissions for ExternalUser {
             ),
         }
     }
+
+    fn has_tag(&self, tag: &str) -> bool {
+        (self.identity.get()).is_some_and(|identity| identity.has_tag(tag))
+    }
 }

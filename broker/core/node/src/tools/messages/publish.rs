@@ -243,14 +243,30 @@ impl Publisher<'_> {
             attributes: &Attributes::new(&properties),
         };
         tools.base.topology().expect_exchange(vhost, exchange)?;
-        let mut routing = Routing::new(vhost, exchange, publication);
-        if !(tools.base).complete_routing(&mut routing, &mut Budget::default()) {
-            return Err(Budget::refusal(vhost, exchange));
-        }
+        let routing = loop {
+            let mut routing = Routing::new(vhost, exchange, publication);
+            routing.sender = Some(self.caller.actor());
+            if !(tools.base).complete_routing(&mut routing, &mut Budget::default()) {
+                return Err(Budget::refusal(vhost, exchange));
+            }
+            if !tools.ask_backend(self.caller)? {
+                break routing;
+            }
+        };
         let Routing {
-            queues, mut rules, ..
+            queues,
+            mut rules,
+            refusal,
+            ..
         } = routing;
         if queues.is_empty() {
+            // The text of the refusal could name a key of `BCC`.
+            if refusal.is_some() {
+                return Err(Refusal::access(format!(
+                    "a topic behind exchange '{exchange}' is refused for user '{}'",
+                    self.caller.name
+                )));
+            }
             let key = String::from_utf8_lossy(key);
             return Err(Refusal::precondition(match exchange {
                 "" => format!("queue '{key}' does not exist"),

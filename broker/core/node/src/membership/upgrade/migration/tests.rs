@@ -17,7 +17,7 @@ use crate::Node;
 
 const DATA_DIR: &str = "data";
 const SEGMENT_BYTES: u64 = 16 << 10;
-const EXEMPT_URI: &str = "amqps://far?verify=verify_none&set_by=upgrade";
+const TLS_URI: &str = "amqps://far";
 
 fn start(disk: &SimDisk) -> Result<Node, StartError> {
     let mut config = Config::default();
@@ -27,7 +27,7 @@ fn start(disk: &SimDisk) -> Result<Node, StartError> {
     started.map(|(node, _)| node)
 }
 
-/// A standalone node's data at `version`, with an upstream that needs both marks.
+/// A standalone node's data at `version`, with an upstream that needs a review.
 fn old_disk(version: Version) -> SimDisk {
     let disk = SimDisk::new();
     let node = start(&disk).expect("no fault");
@@ -35,7 +35,7 @@ fn old_disk(version: Version) -> SimDisk {
         vhost: "/".into(),
         component: UPSTREAM.into(),
         name: "up".into(),
-        value: json!({"uri": ["amqp:///other", "amqps://far"]}),
+        value: json!({"uri": ["amqp:///other", TLS_URI]}),
     });
     node.metadata().submit_local(&set).expect("no fault");
     node.storage().checkpoint_and_close_store();
@@ -69,14 +69,10 @@ fn only_a_foreign_virtual_host_without_a_login_needs_a_review() {
 
 #[test]
 fn link_gets_only_the_marks_that_its_version_lacks() {
-    for (version, needs_review, uri) in [
-        (4, true, EXEMPT_URI),
-        (5, false, EXEMPT_URI),
-        (6, false, "amqps://far"),
-    ] {
+    for (version, needs_review) in [(4, true), (5, false), (6, false)] {
         let value = upstream(&start(&old_disk(version)).expect("no fault"));
         assert_eq!(value.get(NEEDS_REVIEW).is_some(), needs_review, "{version}");
-        assert_eq!(value["uri"][1], uri, "{version}");
+        assert_eq!(value["uri"][1], TLS_URI, "{version}");
     }
 }
 
@@ -97,7 +93,7 @@ fn migration_leaves_the_finalize_to_the_operator() {
 #[test]
 fn crash_at_every_disk_operation_loses_no_mark() {
     let old = old_disk(V1);
-    let marked = json!({"uri": ["amqp:///other", EXEMPT_URI], "needs-review": true});
+    let marked = json!({"uri": ["amqp:///other", TLS_URI], "needs-review": true});
     // How many crashes have left the old version, and how many the new one.
     let mut outcomes = [0; 2];
     for cut in 1.. {
@@ -169,7 +165,7 @@ async fn mark_is_not_resent_to_a_new_leader() {
         vhost: "/".into(),
         component: UPSTREAM.into(),
         name: "up".into(),
-        value: json!({"uri": EXEMPT_URI}),
+        value: json!({"uri": TLS_URI}),
     };
     proposals.set_leader(leader(2, 1));
     let mut marking = std::pin::pin!(commit_mark(&proposals, link));

@@ -1,0 +1,37 @@
+//! Findings about the users and policies whose effect an upgrade changes.
+
+use crate::diagnosis::Severity::Notice;
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{Facts, Scope};
+use crate::shell::ctl;
+use crate::text::{is_printable, quoted};
+
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+    // Only an administrator may see permissions.
+    if scope.vhosts.is_some() || scope.user.is_some() {
+        return;
+    }
+    for change in &facts.access_changes {
+        let subject = format!(
+            "The {} {} in vhost {}",
+            change.kind,
+            quoted(&change.name),
+            quoted(&change.vhost)
+        );
+        let listing = if change.kind == "policy" {
+            "list_policies"
+        } else {
+            "list_permissions"
+        };
+        let predicate = "is affected by the access rules of release 0.7.0";
+        let mut finding = Finding::new(Kind::AccessChanges, Notice, subject, predicate)
+            .because(change.effect.replace(|sign| !is_printable(sign), "?"))
+            .fix(
+                "Check that its clients still work, and change its patterns or tags if not. This \
+                 finding ends with the finalize. This lists the patterns.",
+                ctl(listing, Some(("vhost", &change.vhost)), &[]),
+            );
+        finding.vhost = Some(change.vhost.to_string());
+        findings.push(finding);
+    }
+}
