@@ -181,8 +181,9 @@ def test_amqp10_reply_queue_needs_the_read_permission_also_after_a_renewal(exter
         t.admin.basic_publish("", replies.link.remote_source.address.removeprefix("/queues/"), b"reply")
         assert bytes(replies.receive().body) == b"reply"
         t.grant([])
-        with suppress(proton.LinkException):
-            t.manage("PUT", "/auth/tokens", t.secret.encode(), connection)
+        if source != "stored":
+            with suppress(proton.LinkException):
+                t.manage("PUT", "/auth/tokens", t.secret.encode(), connection)
         connection.wait(lambda: replies.link.session.remote_condition)
         assert replies.link.session.remote_condition.name == "amqp:unauthorized-access"
 
