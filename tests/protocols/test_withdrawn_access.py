@@ -232,6 +232,7 @@ WITHDRAWALS = {
     "delete the user": (("delete", "/users/@"), ALL, ALL, ALL),
     "delete the virtual host": (("delete", "/vhosts/%"), ALL, ALL, ALL - REQUESTS),
 }
+IN_THE_GATE = ("narrow read", "narrow topic read", "clear permissions", "remove the tags")
 
 
 def change(t, method, path, *body):
@@ -245,8 +246,7 @@ def tenant(three, user, tags):
     return t
 
 
-@pytest.mark.parametrize("withdrawal", WITHDRAWALS)
-def test_every_way_in(three, withdrawal):
+def check_every_way_in(three, withdrawal):
     request, lose_read, lose_write, lose_login = WITHDRAWALS[withdrawal]
     with tenant(three, withdrawal.replace(" ", "-"), "administrator") as t:
         t.queue("out", "out")
@@ -261,6 +261,16 @@ def test_every_way_in(three, withdrawal):
             t.admin.basic_publish("amq.topic", "news", b"m")
         for name in sorted(ALL - lose_read):
             ways[name].await_message()
+
+
+@pytest.mark.parametrize("withdrawal", IN_THE_GATE)
+def test_every_way_in(three, withdrawal):
+    check_every_way_in(three, withdrawal)
+
+
+@pytest.mark.parametrize("withdrawal", [name for name in WITHDRAWALS if name not in IN_THE_GATE])
+def test_every_way_in_with_the_other_withdrawals(three, withdrawal):
+    check_every_way_in(three, withdrawal)
 
 
 def test_refused_binding_keeps_its_connection_from_the_queue(three):
