@@ -17,7 +17,7 @@ from wire import Refused
 from test_backup import saved
 from test_dead_letters import channel_of, send
 from test_handing_on import FULL, dead_letters_to, node  # noqa: F401
-from test_nodes import PERSISTENT, connect, until
+from test_nodes import PERSISTENT, bodies, connect, until
 from test_older_copy import compiled
 from test_power import opened
 
@@ -132,7 +132,7 @@ def begin_transfer(cluster, credit=b"credit"):
     connection.close()
     worker = connect(cluster.nodes[3]).channel()
     worker.tx_select()
-    # The group with the most acks gets the commit point.
+    # No group of one replica gets the commit point, so both queues hold their acks.
     for queue in ("jobs", "jobs", "fees"):
         worker.basic_ack(worker.basic_get(queue)[0].delivery_tag)
     worker.basic_publish("", "log", b"entry", PERSISTENT)
@@ -160,33 +160,34 @@ def await_log_entry(cluster):
 
 
 def test_death_of_the_clients_node_at_each_step_leaves_all_or_nothing(four):
-    home, holder, target, own = four.nodes
+    first, holder, target, own = four.nodes
     steps = {
-        "open": (None, [NOTHING]),
-        "hold": (holder, [NOTHING]),
-        # The stalled sync may also be an earlier one.
-        "commit point": (home, [EVERYTHING, NOTHING]),
-        "forward": (target, [EVERYTHING]),
-        "answered": (None, [EVERYTHING]),
+        "open": ([], [NOTHING]),
+        "hold": ([holder], [NOTHING]),
+        # The entry reaches only two of the four disks, and its leader may be the node that dies.
+        "commit point": ([target, own], [EVERYTHING, NOTHING]),
+        "forward": ([target], [EVERYTHING]),
+        "answered": ([], [EVERYTHING]),
     }
     for step, (stalled, outcomes) in steps.items():
         worker = begin_transfer(four.start())
-        if stalled:
-            switch = stalled.data_dir.parent / name_of(stalled) / "sync"
+        switches = [member.data_dir.parent / name_of(member) / "sync" for member in stalled]
+        for switch in switches:
             switch.touch()
+        if switches:
             committed = commit_in_background(worker)
             if step == "forward":
                 await_log_entry(four)
-            until(lambda switch=switch: switch.stat().st_size, f"a sync waits at the step {step}")
+            until(lambda switch=switches[0]: switch.stat().st_size, f"a sync waits at the step {step}")
             assert not committed.is_set(), step
         elif step == "answered":
             worker.tx_commit()
         own.kill()
-        if stalled:
+        for switch in switches:
             switch.unlink()
-        until(lambda outcomes=outcomes: lengths(home) in outcomes, f"the outcome of the step {step}", describe=lambda: lengths(home))
+        until(lambda outcomes=outcomes: lengths(first) in outcomes, f"the outcome of the step {step}", describe=lambda: lengths(first))
     four.start()
-    ctl(home, "check_message_accounts")
+    ctl(first, "check_message_accounts")
 
 
 def with_effects(findings):
@@ -197,9 +198,9 @@ def with_effects(findings):
 
 @pytest.mark.parametrize("ending", ["returns", "is deleted"])
 def test_group_without_a_majority_delays_only_its_own_part(four, ending):
-    home, _, target, own = four.nodes
+    first, _, target, own = four.nodes
     api = Api(own.settings["management.tcp.port"])
-    ctl(home, "set_vhost_limits", '{"max-bytes": 10000000}')
+    ctl(first, "set_vhost_limits", '{"max-bytes": 10000000}')
     worker = begin_transfer(four, credit=bytes(100_000))
     target.stop()
     committed = commit_in_background(worker)
@@ -218,18 +219,45 @@ def test_group_without_a_majority_delays_only_its_own_part(four, ending):
     until(lambda: api.get("/vhost-limits").json[0]["stored_bytes"] > 100_000, "the part counts towards max-bytes")
     assert not committed.is_set()
     if ending == "returns":
-        # The part is in the log of its home, and needs neither process.
+        # The part is in the log of its home, and outlasts any node.
         own.kill()
-        home.kill()
+        first.kill()
         four.start()
-        until(lambda: lengths(home) == {"jobs": 0, "fees": 1, "log": 0, "credits": 1}, "the part arrives", describe=lambda: lengths(home))
+        until(lambda: lengths(first) == {"jobs": 0, "fees": 1, "log": 0, "credits": 1}, "the part arrives", describe=lambda: lengths(first))
     else:
         # A queue without a leader can be deleted only with its virtual host. `fees` has the other message.
-        ctl(home, "delete_vhost", "/")
+        ctl(first, "delete_vhost", "/")
         until(lambda: api.get("/overview").json["message_account"]["left"]["deleted"] == 2, "the part counts as deleted")
         four.start()
     until(lambda: not waiting(), "no part waits")
-    ctl(home, "check_message_accounts")
+    ctl(first, "check_message_accounts")
+
+
+def test_death_of_the_node_of_the_acks_delays_no_other_part(four):
+    source, _, target, _ = four.nodes
+    worker = begin_transfer(four)
+    target.stop()
+    commit_in_background(worker)
+    await_log_entry(four)
+    source.kill()
+    target.start()
+    assert bodies(connect(target).channel(), "credits", 1) == [b"credit"]
+    four.start()
+
+
+def test_direct_reply_is_sent_only_by_a_commit(node):  # noqa: F811
+    caller, worker = channel_of(node), channel_of(node).wire.channel()
+    caller.declare("requests")
+    caller.consume("amq.rabbitmq.reply-to", no_ack=True)
+    caller.publish("", "requests", b"call", reply_to="amq.rabbitmq.reply-to")
+    caller.expect("basic.ack")
+    address = worker.get("requests").properties["reply_to"]
+    worker.call("tx.select")
+    for end in ("tx.rollback", "tx.commit"):
+        worker.publish("", address, end.encode(), mandatory=True)
+        worker.publish("", "nowhere", b"copy " + end.encode(), headers={"CC": [address]})
+        worker.call(end)
+    assert [reply.body for reply in caller.deliveries(2)] == [b"tx.commit", b"copy tx.commit"]
 
 
 def test_backup_has_all_parts_of_a_transaction_or_none(cluster_of):

@@ -38,6 +38,8 @@ pub(super) struct LeaderTransactions {
     fences: Fences,
     /// The end of each pause.
     pauses: BTreeMap<TransactionId, u64>,
+    /// The number of each session's latest step, until it is applied.
+    unapplied: BTreeMap<SessionId, u64>,
     /// The requests whose batches are not applied yet.
     inquiries: Vec<Inquiry>,
     pub outbox: Outbox,
@@ -50,6 +52,7 @@ impl LeaderTransactions {
             latest: stored.latest(),
             fences: stored.fences().clone(),
             pauses: stored.pauses().map(|id| (id, now_ms + PAUSE_MS)).collect(),
+            unapplied: BTreeMap::new(),
             inquiries: Vec::new(),
             outbox: Outbox::default(),
         }
@@ -104,7 +107,15 @@ impl ReplicatedGroup {
         let oldest_open = step.oldest_open;
         let mut records = Vec::new();
         let step = (step, settles);
-        if let Err(failure) = self.try_step(leading, session, step, entry, &mut records, now_ms) {
+        let latest = leading.transactions.unapplied.entry(session).or_default();
+        // A session that reattaches resends its steps. The log has the first run ahead of this one.
+        let is_repeat = batch <= *latest;
+        *latest = batch.max(*latest);
+        if is_repeat {
+            leveret_host::reached("a step of a transaction is resent before it is applied");
+        } else if let Err(failure) =
+            self.try_step(leading, session, step, entry, &mut records, now_ms)
+        {
             let failed = Record::Failed {
                 session,
                 batch,
@@ -252,6 +263,10 @@ impl ReplicatedGroup {
     /// Continues the transactions after an entry is applied.
     #[inline]
     pub(super) fn follow_transactions(&self, leading: &mut LeaderState, replica: &Replica) {
+        let unapplied = &mut leading.transactions.unapplied;
+        if !unapplied.is_empty() {
+            unapplied.retain(|session, batch| *batch > replica.last_number(*session));
+        }
         if leading.transactions.outbox.follow(replica) {
             self.host.transactions_changed(self.id);
         }

@@ -137,6 +137,11 @@ impl Session {
         self.committed.load(Ordering::Acquire)
     }
 
+    /// The number of the latest batch.
+    pub fn submitted(&self) -> u64 {
+        self.inner.lock().last
+    }
+
     /// The current leader, if one is known.
     pub fn leader(&self) -> Option<Leader> {
         self.inner.lock().leader

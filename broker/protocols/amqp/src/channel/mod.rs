@@ -130,7 +130,7 @@ impl Channel {
                 self.reply(core, m.no_wait, ConfirmSelectOk {}, None)
             }
             Method::TxSelect(_) => {
-                self.state.tx_select()?;
+                self.state.tx_select(&core.client)?;
                 self.reply(core, false, TxSelectOk {}, None)
             }
             Method::TxCommit(_) => {

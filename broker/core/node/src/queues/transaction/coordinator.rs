@@ -17,6 +17,7 @@ use leveret_replication::StepAction;
 use leveret_topology::QueueType;
 
 use super::Transaction;
+use super::steps::PendingStep;
 use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::queues::dead_letter::attempt::refuses_at_limit;
 use crate::{Committed, Queues};
@@ -24,6 +25,9 @@ use crate::{Committed, Queues};
 /// The first and the longest pause before a step is repeated.
 const RETRY_MIN: Duration = Duration::from_millis(1);
 const RETRY_MAX: Duration = Duration::from_millis(250);
+
+/// How often a step that waits for its group checks that the client is still there.
+const CLIENT_POLL: Duration = Duration::from_secs(1);
 
 /// One group's share of an attempt to commit.
 #[derive(Default)]
@@ -40,6 +44,7 @@ struct Share {
 struct Coordinator {
     queues: Arc<Queues>,
     id: TransactionId,
+    reply: Arc<PendingReply>,
     transaction: Transaction,
     /// The finished entry of all publishes. It is empty if there are none.
     entry: Bytes,
@@ -62,6 +67,7 @@ pub(super) async fn commit(
     let mut coordinator = Coordinator {
         queues,
         id,
+        reply,
         transaction,
         entry: entry.map_or(Bytes::new(), |entry| entry.finish(None).to_bytes()),
         home: None,
@@ -70,8 +76,7 @@ pub(super) async fn commit(
     let mut pause = RETRY_MIN;
     let outcome = loop {
         let outcome = coordinator.attempt().await;
-        let has_client = Arc::strong_count(&reply) > 1;
-        if !has_client || !matches!(outcome, Err(Failure::Busy | Failure::Moved)) {
+        if !coordinator.has_client() || !matches!(outcome, Err(Failure::Busy | Failure::Moved)) {
             break outcome;
         }
         tokio::time::sleep(pause).await;
@@ -79,10 +84,25 @@ pub(super) async fn commit(
     };
     coordinator.finish(outcome.is_ok());
     let failure = outcome.err();
-    reply.answer(Answer::Committed(Committed { at: None, failure }));
+    (coordinator.reply).answer(Answer::Committed(Committed { at: None, failure }));
 }
 
 impl Coordinator {
+    fn has_client(&self) -> bool {
+        Arc::strong_count(&self.reply) > 1
+    }
+
+    /// The outcome of a step before the commit point. It is unknown once the client has given up.
+    async fn await_prepared(&self, step: &PendingStep) -> Result<(), Failure> {
+        loop {
+            match tokio::time::timeout(CLIENT_POLL, step.outcome()).await {
+                Ok(outcome) => return outcome,
+                Err(_) if !self.has_client() => return Err(Failure::Unknown),
+                Err(_) => {}
+            }
+        }
+    }
+
     /// Divides the work that is left by the present groups of its queues.
     fn shares(&self) -> BTreeMap<GroupId, Share> {
         let topology = self.queues.base.topology();
@@ -115,23 +135,34 @@ impl Coordinator {
         cluster.is_some_and(|cluster| cluster.majorities.is_waiting(group))
     }
 
-    /// The group of the commit point, which is durable if any share is. It is that of the acks,
-    /// which saves their holds, or else that of the largest share.
+    /// The group of the commit point. All shares depend on it until they are forwarded, so it is as
+    /// durable as any of them, and has as many replicas, and at least three. Among such groups it is
+    /// that of the acks, which saves their holds, or else that of the largest share.
     fn choose_home(&self, shares: &BTreeMap<GroupId, Share>) -> GroupId {
         if let Some((only, _)) = shares.first_key_value().filter(|_| shares.len() == 1) {
             return *only;
         }
         let needs_disk = shares.keys().any(|group| is_durable(*group));
-        let fit = (shares.iter()).filter(|(group, _)| {
-            is_durable(**group) == needs_disk && !self.lacks_majority(**group)
+        let base = if needs_disk {
+            MIRRORED_DURABLE
+        } else {
+            MIRRORED_TRANSIENT
+        };
+        let mut candidates = Vec::from_iter(shares.keys().copied().chain([base]));
+        candidates.retain(|group| is_durable(*group) == needs_disk && !self.lacks_majority(*group));
+        let topology = self.queues.base.topology();
+        let nodes = topology.nodes().count();
+        let replicas = |group: &GroupId| {
+            let placed = topology.placed_group(*group);
+            placed.map_or(nodes, |placed| placed.voters().count())
+        };
+        let enough = shares.keys().map(replicas).fold(3, usize::max);
+        let best = candidates.into_iter().max_by_key(|group| {
+            let share = shares.get(group);
+            let size = share.map(|share| (share.settles.len(), !is_placed(*group), share.bytes));
+            (replicas(group).min(enough), size)
         });
-        let best = fit
-            .max_by_key(|(group, share)| (share.settles.len(), !is_placed(**group), share.bytes));
-        match best {
-            Some((group, _)) => *group,
-            None if needs_disk => MIRRORED_DURABLE,
-            None => MIRRORED_TRANSIENT,
-        }
+        best.unwrap_or(base)
     }
 
     /// The publishes for those targets that `keeps` accepts, of which there are `count`.
@@ -187,7 +218,8 @@ impl Coordinator {
                 refusing, settles, ..
             } = share;
             // A step commits behind the earlier batches of its session.
-            if !refusing.is_empty() || !settles.is_empty() || self.transaction.follows_publishes {
+            let may_overtake = !self.transaction.earlier_batches.is_empty();
+            if !refusing.is_empty() || !settles.is_empty() || may_overtake {
                 let entry = self.entry_for(refusing.len(), |queue| refusing.contains(&queue));
                 let prepare = StepAction::Prepare { home, entry };
                 let step = self.queues.submit_step(group, self.id, prepare, settles);
@@ -196,7 +228,7 @@ impl Coordinator {
         }
         let mut result = Ok(());
         for (group, settles, step) in pending {
-            let outcome = step.outcome().await;
+            let outcome = self.await_prepared(&step).await;
             if matches!(outcome, Ok(()) | Err(Failure::Unknown)) {
                 self.holds
                     .extend(settles.iter().map(|settle| (settle.queue, group)));

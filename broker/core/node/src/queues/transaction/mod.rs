@@ -63,9 +63,9 @@ pub struct Transaction {
     /// The publishes to replicated queues. A message is in it once, however many groups get it.
     entry: Option<EntryBuilder>,
     targets: FxHashMap<QueueId, Target>,
-    /// The channel has published before it entered transaction mode. Those messages may still be in
-    /// flight, and the transaction's must not overtake them.
-    pub(crate) follows_publishes: bool,
+    /// The groups and numbers of uncommitted batches that may have the channel's publishes from
+    /// before its transaction mode. The transaction's messages must not overtake those.
+    pub(crate) earlier_batches: Vec<(GroupId, u64)>,
 }
 
 impl EntrySink for Transaction {
@@ -134,6 +134,14 @@ impl Transaction {
 }
 
 impl Queues {
+    /// The last batch of each of this node's sessions that has uncommitted ones.
+    pub(crate) fn uncommitted_batches(&self) -> Vec<(GroupId, u64)> {
+        let groups = (self.cluster().into_iter()).flat_map(|cluster| cluster.groups.all_groups());
+        let last = groups.map(|member| (member.group.id(), member.session.submitted()));
+        last.filter(|(group, number)| self.committed(*group) < *number)
+            .collect()
+    }
+
     /// The maximum size of one transaction in bytes.
     pub(crate) fn transaction_bytes_max(&self) -> usize {
         /// Less than one journal record.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_bytes::ClusterFeature;
-use leveret_cluster::{GroupId, MIRRORED_DURABLE};
+use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_queue::transaction::TransactionId;
 use leveret_replication::StepAction;
@@ -24,6 +24,8 @@ pub struct CommitPause {
     id: Option<TransactionId>,
     groups: BTreeSet<GroupId>,
     renewed: Instant,
+    /// The pause has run out before a renewal.
+    has_lapsed: bool,
 }
 
 impl CommitPause {
@@ -36,10 +38,11 @@ impl CommitPause {
             id: cluster.map(|cluster| queues.new_transaction_id(cluster)),
             groups: BTreeSet::new(),
             renewed: leveret_host::now(),
+            has_lapsed: false,
         }
     }
 
-    /// Adds groups, renews the pause in all of them, and waits until their outboxes are empty.
+    /// Pauses these groups and all that have a majority, or renews their pause, and waits until their outboxes are empty.
     ///
     /// # Errors
     /// A group does not commit, or its outbox does not drain.
@@ -48,18 +51,17 @@ impl CommitPause {
             return Ok(());
         };
         let lacks_majority = |group: &GroupId| cluster.majorities.is_waiting(*group);
-        self.groups.extend(groups);
-        // This group has the commit point of a transaction whose own groups cannot take it.
-        self.groups
-            .extend(Some(MIRRORED_DURABLE).filter(|group| !lacks_majority(group)));
+        let is_renewal = !self.groups.is_empty();
+        // Any group may have the commit point of a transaction for the backup's queues.
         let all = cluster.groups.all_groups().map(|member| member.group.id());
-        let unavailable = Vec::from_iter(all.filter(lacks_majority));
+        let (unavailable, available): (Vec<_>, Vec<_>) = all.partition(lacks_majority);
+        self.groups.extend(groups.chain(available));
         let submit = |group: GroupId| {
             let unavailable = unavailable.clone();
             let pause = StepAction::Pause { unavailable };
             (group, self.queues.submit_step(group, id, pause, &[]))
         };
-        self.renewed = leveret_host::now();
+        let begun = leveret_host::now();
         let mut pending = Vec::from_iter(self.groups.iter().copied().map(submit));
         await_cluster(|| {
             pending.retain(|(_, step)| step.get() != Some(Ok(())));
@@ -67,13 +69,17 @@ impl CommitPause {
                 *step = submit(step.0);
             }
             pending.is_empty()
-        })
+        })?;
+        self.has_lapsed |= is_renewal && !self.holds();
+        self.renewed = begun;
+        Ok(())
     }
 
-    /// Whether the pause has lasted since the last [`CommitPause::extend`].
+    /// Whether the pause has lasted since the first [`CommitPause::extend`].
     pub fn holds(&self) -> bool {
         // The margin allows for the clocks of the leaders.
-        self.id.is_none() || self.renewed.age() < Duration::from_millis(PAUSE_MS * 9 / 10)
+        let is_current = self.renewed.age() < Duration::from_millis(PAUSE_MS * 9 / 10);
+        self.id.is_none() || is_current && !self.has_lapsed
     }
 }
 

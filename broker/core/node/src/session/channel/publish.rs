@@ -308,7 +308,14 @@ impl SessionChannel {
             mut checks,
             may_delay,
         } = client.route(publish, &keys, &PropertiesRef::new(message.properties))?;
-        let replies = reply_to::send_copies(client, publish, &keys, &message, mode)?;
+        let replies = reply_to::send_copies(
+            client,
+            publish,
+            &keys,
+            &message,
+            mode,
+            self.tx.as_deref_mut(),
+        )?;
         let taken = replies.iter().filter(|reply| **reply == Taken::Yes).count();
         client.counts.messages_routed += taken as u64;
         mode.is_mandatory &= taken == 0;

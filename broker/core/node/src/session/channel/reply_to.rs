@@ -12,6 +12,7 @@ use leveret_queue::{Delivery, EntryBuilder, Message, NewMessage};
 use leveret_topology::{Name, Permission, Refusal, Resource};
 
 use super::publish::Mode;
+use super::tx::Tx;
 use super::{Publish, SessionChannel};
 use crate::Taken;
 use crate::clients::pending_reply::{Answer, Question};
@@ -85,6 +86,7 @@ pub(super) fn send_copies(
     extra_keys: &[&[u8]],
     message: &NewMessage<'_>,
     mode: Mode,
+    tx: Option<&mut Tx>,
 ) -> Result<Vec<Taken>, Fault> {
     if extra_keys.is_empty() {
         return Ok(Vec::new());
@@ -98,6 +100,15 @@ pub(super) fn send_copies(
         return Err(Fault::precondition(format!(
             "a message may have at most {ADDRESSES_MAX} direct reply-to addresses"
         )));
+    }
+    if let Some(tx) = tx {
+        return defer(
+            client,
+            tx,
+            &Vec::from_iter(tokens),
+            message,
+            mode.is_mandatory,
+        );
     }
     // A wait repeats the publish from its start, so all waits precede the other copies.
     let (mut outcomes, mut others) = (Vec::new(), Vec::new());
@@ -116,6 +127,29 @@ pub(super) fn send_copies(
     for (home, token) in others {
         let taken = SessionChannel::forward_reply(client, home, token, single.clone(), None, false);
         outcomes.push(taken);
+    }
+    Ok(outcomes)
+}
+
+/// Keeps replies until their transaction commits. Only a mandatory one asks whether its consumer
+/// exists.
+fn defer(
+    client: &mut ClientSession,
+    tx: &mut Tx,
+    tokens: &[&str],
+    message: &NewMessage<'_>,
+    is_mandatory: bool,
+) -> Result<Vec<Taken>, Fault> {
+    let mut outcomes = Vec::new();
+    for token in tokens {
+        let is_gone = is_mandatory && !has_reply_consumer(client, token)?;
+        outcomes.push(if is_gone { Taken::Gone } else { Taken::Yes });
+    }
+    let reply = single(message)?;
+    for (token, taken) in tokens.iter().zip(&outcomes) {
+        if *taken == Taken::Yes {
+            tx.add_reply(client, token, reply.clone())?;
+        }
     }
     Ok(outcomes)
 }
@@ -262,11 +296,14 @@ impl SessionChannel {
         let properties = PropertiesRef::new(publish.properties);
         let route = client.route(&to_pseudo_queue, &[], &properties)?.route;
         let home = client.parts.peers.reply_home(token);
-        let known = match home.filter(|_| publish.mandatory && !mode.is_confirmed) {
+        let known = match (&mut self.tx, home) {
+            (Some(tx), _) => defer(client, tx, &[token], message, publish.mandatory)?.pop(),
             // Without a confirm, the client knows that no return is coming only from the reply to
             // its next method. So wait for the outcome here.
-            Some(home) => Some(deliver_remote_and_wait(client, home, token, message)?),
-            None => None,
+            (None, Some(home)) if publish.mandatory && !mode.is_confirmed => {
+                Some(deliver_remote_and_wait(client, home, token, message)?)
+            }
+            (None, _) => None,
         };
         if client.tap.is_some() {
             self.tap_publish(client, &[], message, &[]);
@@ -306,7 +343,7 @@ impl SessionChannel {
 
     /// Passes a reply to a local consumer, or sends it to the consumer's node. In confirm mode, the
     /// confirm waits for that node's answer.
-    fn forward_reply(
+    pub(super) fn forward_reply(
         client: &mut ClientSession,
         home: Option<u64>,
         token: &str,

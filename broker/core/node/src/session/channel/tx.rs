@@ -9,7 +9,7 @@ use leveret_amqp10_codec::without_hidden_keys;
 use leveret_protocol::ReplyCode;
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::transaction::Failure;
-use leveret_queue::{NewMessage, Settle, Tags};
+use leveret_queue::{Message, NewMessage, Settle, Tags};
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 
@@ -43,12 +43,14 @@ pub struct Tx {
     transaction: Transaction,
     settled: Vec<(Settlement, u64, Unacked)>,
     returns: Vec<Mandatory>,
+    /// The direct replies, each with its token.
+    replies: Vec<(Box<str>, Message)>,
     bytes: usize,
     published: u64,
     /// Unroutable publishes that are not mandatory.
     dropped: u64,
-    /// The memory of `returns`.
-    return_bytes: usize,
+    /// The memory of `returns` and `replies`.
+    unrouted_bytes: usize,
     charge: Option<Charge>,
     /// The same bytes as `charge`, counted for the virtual host.
     held: Held,
@@ -126,6 +128,26 @@ impl Tx {
         Ok(())
     }
 
+    /// Adds a direct reply, which is sent after the commit.
+    /// # Errors
+    /// The transaction, or all open ones, would be too large.
+    pub(super) fn add_reply(
+        &mut self,
+        client: &ClientSession,
+        token: &str,
+        reply: Message,
+    ) -> Result<(), Fault> {
+        let (_, _, properties, body) = reply.content();
+        let bytes = body.len() + properties.len() + MESSAGE_OVERHEAD;
+        self.bytes += bytes;
+        self.unrouted_bytes += bytes;
+        self.replies.push((token.into(), reply));
+        match client.parts.queues.transaction_bytes_max() {
+            max if self.bytes > max => Err(too_large(max)),
+            _ => self.account(client),
+        }
+    }
+
     /// Returns the latest mandatory message at the commit, even if its queues exist.
     pub(super) fn return_latest(&mut self) {
         if let Some(latest) = self.returns.last_mut() {
@@ -137,7 +159,7 @@ impl Tx {
         // A routed message is charged in its entry, which also bounds this copy.
         if queues.is_empty() {
             let body: usize = message.body.iter().map(|part| part.len()).sum();
-            self.return_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
+            self.unrouted_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
         }
         self.returns.push(Mandatory {
             queues: queues.iter().map(|queue| queue.id).collect(),
@@ -162,7 +184,7 @@ impl Tx {
             )));
         }
         let runs = self.runs.len() * RUN_BYTES;
-        let bytes = self.transaction.bytes() as usize + self.return_bytes + runs;
+        let bytes = self.transaction.bytes() as usize + self.unrouted_bytes + runs;
         let charge = self
             .charge
             .get_or_insert_with(|| Charge::new(Area::Transactions, 0));
@@ -264,21 +286,25 @@ impl SessionChannel {
     }
 
     /// Makes all later publishes and settlements part of a transaction.
-    pub fn tx_select(&mut self) -> Result<(), Fault> {
+    pub fn tx_select(&mut self, client: &ClientSession) -> Result<(), Fault> {
         if self.confirm.is_some() {
             return Err(Fault::precondition("cannot switch from confirm to tx mode"));
         }
         if self.tx.is_none() {
             let tx = self.tx.insert(Box::default());
-            tx.transaction.follows_publishes = self.flow.has_published();
+            if self.flow.has_published() {
+                tx.transaction.earlier_batches = client.parts.queues.uncommitted_batches();
+            }
         }
         Ok(())
     }
 
     fn take_tx(&mut self) -> Result<Box<Tx>, Fault> {
         match self.tx.take() {
-            Some(tx) => {
-                self.tx = Some(Box::default());
+            Some(mut tx) => {
+                let next = self.tx.insert(Box::default());
+                next.transaction.earlier_batches =
+                    std::mem::take(&mut tx.transaction.earlier_batches);
                 Ok(tx)
             }
             None => Err(Fault::precondition("channel is not transactional")),
@@ -308,6 +334,9 @@ impl SessionChannel {
                 return Some(Answer::Committed(Committed { at: None, failure }));
             }
             let mut transaction = std::mem::take(&mut tx.transaction);
+            let earlier = &mut transaction.earlier_batches;
+            earlier.retain(|(group, number)| parts.queues.committed(*group) < *number);
+            tx.transaction.earlier_batches.clone_from(earlier);
             for (settlement, _, unacked) in &tx.settled {
                 let range = unacked.range(*settlement);
                 transaction.settle(unacked.group, unacked.queue, settlement.how, range);
@@ -317,7 +346,7 @@ impl SessionChannel {
         let Answer::Committed(committed) = committed else {
             return Err(Fault::unexpected_answer(&committed));
         };
-        let tx = self.take_tx()?;
+        let mut tx = self.take_tx()?;
         client.counts.messages_unroutable_returned += tx.returns.len() as u64;
         for message in &tx.returns {
             let Mandatory {
@@ -333,6 +362,10 @@ impl SessionChannel {
             // The end of the channel requeues the deliveries.
             tx.restore_settled(&mut self.tags);
             return Err(fault_of(failure));
+        }
+        for (token, reply) in std::mem::take(&mut tx.replies) {
+            let home = client.parts.peers.reply_home(&token);
+            Self::forward_reply(client, home, &token, reply, None, false);
         }
         self.count_committed(client, &tx.runs);
         client.counts.messages_unroutable_dropped += tx.dropped;
@@ -374,9 +407,6 @@ impl SessionChannel {
     pub fn tx_rollback(&mut self) -> Result<(), Fault> {
         let tx = self.take_tx()?;
         tx.restore_settled(&mut self.tags);
-        if let Some(next) = &mut self.tx {
-            next.transaction.follows_publishes = tx.transaction.follows_publishes;
-        }
         Ok(())
     }
 }
