@@ -51,7 +51,7 @@ def test_notices_cover_the_dependencies_of_the_binary(tmp_path):
     subprocess.run([PACKAGING / "write-notices", tmp_path / "notices"], check=True)
     text = (tmp_path / "notices").read_text()
     crates = set(re.findall(r"^(\S+) \d\S* \(", text, re.MULTILINE))
-    assert {"tokio", "ring", "openraft", "libmimalloc-sys"} <= crates and not {"proptest", "lapin", "leveret-node"} & crates
+    assert {"tokio", "aws-lc-sys", "openraft", "libmimalloc-sys"} <= crates and not {"proptest", "lapin", "leveret-node"} & crates
     assert "Daan Leijen" in text and "Tokio Contributors" in text
 
 

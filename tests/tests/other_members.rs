@@ -37,7 +37,7 @@ fn main() -> io::Result<ExitCode> {
     if let Some(target_dir) = Path::new(env!("CARGO_TARGET_TMPDIR")).parent() {
         cargo.arg("--target-dir").arg(target_dir);
     }
-    // Cargo sets these for each test. ring's build script watches them, and would run again.
+    // Cargo sets these for each test. A build script may watch them, and would run again.
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

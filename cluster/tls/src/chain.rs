@@ -7,13 +7,13 @@ use std::cmp::Reverse;
 use std::path::Path;
 
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{ParsedExtension, X509Certificate, X509Name};
+use x509_parser::prelude::{ParsedExtension, X509Certificate, X509Extension, X509Name};
 
-use crate::verifier::ALGORITHMS;
+use crate::algorithm::Signed;
 use crate::{FileError, expiry, pem};
 
 /// The search for issuers ends at this many certificates. Real chains have at most five.
-const CHAIN_LENGTH_MAX: usize = 16;
+pub(crate) const CHAIN_LENGTH_MAX: usize = 16;
 
 /// A certificate that may be part of a chain.
 struct Candidate<'a> {
@@ -44,11 +44,7 @@ impl Candidate<'_> {
     }
 
     fn issuer_key_id(&self) -> Option<&[u8]> {
-        let mut extensions = self.parsed.iter_extensions();
-        extensions.find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0),
-            _ => None,
-        })
+        issuer_key_id(self.parsed.extensions())
     }
 
     fn is_root(&self) -> bool {
@@ -59,14 +55,19 @@ impl Candidate<'_> {
 
     /// The name is not enough, because a CA often keeps its name when it gets a new key.
     fn has_issued(&self, other: &Candidate<'_>) -> bool {
-        let key = &self.parsed.public_key().subject_public_key.data;
-        let signed: &[u8] = other.parsed.tbs_certificate.as_ref();
-        let signature = &other.parsed.signature_value.data;
-        let mut algorithms = ALGORITHMS.all.iter();
         is_same_name(self.parsed.subject(), other.parsed.issuer())
             && (self.key_id().is_some() && self.key_id() == other.issuer_key_id()
-                || algorithms.any(|one| one.verify_signature(key, signed, signature).is_ok()))
+                || Signed::parse(other.der).is_some_and(|signed| signed.is_by(&self.parsed)))
     }
+}
+
+/// The identifier of the key that has signed a certificate or a revocation list.
+pub(crate) fn issuer_key_id<'a>(extensions: &'a [X509Extension<'_>]) -> Option<&'a [u8]> {
+    let mut extensions = extensions.iter();
+    extensions.find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0),
+        _ => None,
+    })
 }
 
 /// Names are equal whatever the case and the ASN.1 type of their strings (RFC 5280, 7.1).

@@ -8,13 +8,17 @@ use rustls::sign::CertifiedKey;
 
 use crate::error::{REISSUE, describe};
 use crate::verifier::{Role, Trust};
-use crate::{CrlCheck, FileError, Loaded, Verifier, chain, expiry, key, pem, revocation};
+use crate::{
+    CrlCheck, FileError, Loaded, Verifier, algorithm, chain, expiry, key, pem, revocation,
+};
 
 /// The files of a TLS endpoint. It has no `Debug`, because of the password.
 #[derive(Clone, Default)]
 pub struct Files {
     /// The CAs that peers are verified against. Without it, peers are not verified.
     pub ca: Option<PathBuf>,
+    /// The CA file is the system's bundle, so its CAs that cannot be verified are no error.
+    pub is_system_ca: bool,
     /// This endpoint's certificate, and those of its issuers that the CA file lacks.
     pub certificate: Option<PathBuf>,
     /// The private key, unless it is in the certificate's file.
@@ -47,10 +51,14 @@ impl Files {
     /// Reads the files. Blocks.
     ///
     /// # Errors
-    /// A file is unreadable or malformed, or the key belongs to another certificate.
+    /// A file is unreadable or malformed, the key belongs to another certificate, or a CA or a
+    /// revocation list has an algorithm that cannot be verified.
     pub fn load(&self) -> Result<Credentials, FileError> {
         let trust = |path| Trust::load(path, self.crl_check, &self.crl_sources).map(Arc::new);
         let trust = self.ca.as_deref().map(trust).transpose()?;
+        if let Some(trust) = trust.as_ref().filter(|_| !self.is_system_ca) {
+            algorithm::check(&trust.path, &trust.certificates, true)?;
+        }
         // An endpoint that does not verify its peers starts with any CA file.
         let issuers = self.issuers.as_deref().map(pem::certificates).transpose();
         let authorities: &[CertificateDer<'static>] = match (&trust, &issuers) {
@@ -81,8 +89,8 @@ impl Files {
             return Err(FileError::new(path, reason));
         }
         let key_path = self.key.as_deref().unwrap_or(path);
-        let public_keys = parsed.iter().map(|(_, one)| one.public_key());
-        let key = key::load(key_path, self.password.as_deref(), public_keys)?;
+        let public_keys = Vec::from_iter(parsed.iter().map(|(_, one)| one.public_key()));
+        let key = key::load(key_path, self.password.as_deref(), &public_keys)?;
         let Some((leaf, _)) = parsed
             .iter()
             .find(|(_, one)| key.public_key().as_deref() == Some(one.public_key().raw))
@@ -132,6 +140,21 @@ impl Credentials {
     /// This endpoint's chain and key.
     pub fn identity(&self) -> Option<Arc<CertifiedKey>> {
         self.identity.as_ref().map(|own| Arc::clone(&own.key))
+    }
+
+    /// Checks the algorithms of this endpoint's chain. Its CA usually issues the peers'
+    /// certificates too, and those would all be refused.
+    ///
+    /// # Errors
+    /// A certificate of the chain has a key or a signature that cannot be verified.
+    pub fn check_own_algorithms(&self) -> Result<(), FileError> {
+        let Some(own) = &self.identity else {
+            return Ok(());
+        };
+        let trusted = self.trust.as_ref().map(|trust| &trust.certificates);
+        let mut chain = own.key.cert.clone();
+        chain.retain(|link| !trusted.is_some_and(|trusted| trusted.contains(link)));
+        algorithm::check(&own.path, &chain, false)
     }
 
     /// A verifier of peers. Without a CA file it accepts any server, and asks no client for a

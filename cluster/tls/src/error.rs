@@ -92,7 +92,7 @@ fn describe_other(error: &(dyn std::error::Error + 'static)) -> String {
         Some(
             E::UnsupportedSignatureAlgorithmContext(_)
             | E::UnsupportedSignatureAlgorithmForPublicKeyContext(_),
-        ) => format!("is signed with an unsupported algorithm, such as SHA-1 or P-521. {REISSUE}"),
+        ) => format!("is signed with an unsupported algorithm, such as SHA-1 or Ed448. {REISSUE}"),
         Some(E::InvalidCrlSignatureForPublicKey | E::IssuerNotCrlSigner) => {
             "has an issuer whose revocation list is not validly signed".into()
         }

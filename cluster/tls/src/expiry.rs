@@ -19,18 +19,18 @@ pub(crate) fn date(seconds: i64) -> String {
     ASN1Time::from_timestamp(seconds).map_or_else(|_| seconds.to_string(), |at| at.to_string())
 }
 
-pub(crate) fn parse<'d>(der: &'d CertificateDer<'_>) -> Option<X509Certificate<'d>> {
+pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
     Some(X509Certificate::from_der(der).ok()?.1)
 }
 
 pub(crate) fn of_chain(chain: &[CertificateDer<'_>]) -> Option<i64> {
-    let end = |der| Some(parse(der)?.validity().not_after.timestamp());
+    let end = |der: &CertificateDer<'_>| Some(parse(der)?.validity().not_after.timestamp());
     chain.iter().map(end).min()?
 }
 
 pub(crate) fn of_authorities(all: &[CertificateDer<'_>]) -> Option<i64> {
     let mut ends = BTreeMap::new();
-    for certificate in all.iter().filter_map(parse) {
+    for certificate in all.iter().filter_map(|der| parse(der)) {
         let end = certificate.validity().not_after.timestamp();
         let subject = certificate.subject().as_raw().to_vec();
         let latest = ends.entry(subject).or_insert(end);

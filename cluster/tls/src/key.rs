@@ -15,10 +15,11 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
 use x509_parser::prelude::SubjectPublicKeyInfo;
 
+use crate::algorithm::{SUPPORTED_KEYS, key_name};
 use crate::error::REISSUE;
 use crate::pem::Block;
 use crate::view::{context_tag, tagged};
-use crate::{FileError, pem};
+use crate::{FileError, pem, pss_key};
 
 const NO_KEY: &str = "has no private key that can be read. Name the key's file with `keyfile`, \
                       or convert the key to PEM with `openssl pkey -in FILE -out key.pem`";
@@ -33,10 +34,10 @@ const PUBLIC_KEY_TAG: Tag = context_tag(1, true);
 
 /// Loads the first key of a file. A key that is not encrypted ignores `password`. `public_keys` are
 /// those of the certificates to which the key may belong.
-pub(crate) fn load<'a>(
+pub(crate) fn load(
     path: &Path,
     password: Option<&str>,
-    public_keys: impl Iterator<Item = &'a SubjectPublicKeyInfo<'a>>,
+    public_keys: &[&SubjectPublicKeyInfo<'_>],
 ) -> Result<Arc<dyn SigningKey>, FileError> {
     let wrong = |reason: &str| FileError::new(path, reason);
     let text = pem::read_text(path, CONVERT_KEY)?;
@@ -44,19 +45,23 @@ pub(crate) fn load<'a>(
     let mut blocks = blocks.into_iter();
     let block = blocks.find(|block| block.label.ends_with("PRIVATE KEY"));
     let key = decode(block.ok_or_else(|| wrong(NO_KEY))?, password).map_err(wrong)?;
-    let completed = public_keys.filter_map(|public| with_public_key(&key, public));
-    let mut forms = std::iter::once(key.clone_key()).chain(completed);
-    forms
-        .find_map(|form| any_supported_type(&form).ok())
-        .ok_or_else(|| {
-            wrong(&format!(
-                "the key is not RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519. {REISSUE}"
-            ))
-        })
+    let for_certificate = |public: &&SubjectPublicKeyInfo<'_>| {
+        let completed = || any_supported_type(&with_public_key(&key, public)?).ok();
+        pss_key::load(&key, public).or_else(completed)
+    };
+    let loaded = any_supported_type(&key).ok();
+    let loaded = loaded.or_else(|| public_keys.iter().find_map(for_certificate));
+    loaded.ok_or_else(|| {
+        let name = public_keys.first().map(|public| key_name(public));
+        let name = name.unwrap_or_default();
+        wrong(&format!(
+            "the key is not {SUPPORTED_KEYS}. The certificate is for {name}. {REISSUE}"
+        ))
+    })
 }
 
-/// Rewrites an elliptic curve key with this public key and without parameters. ring needs the
-/// public key, which Java omits, and refuses explicit parameters. It checks that the halves match.
+/// Rewrites an elliptic curve key with this public key and without parameters, for a key that has
+/// explicit ones. The provider checks that the halves match.
 fn with_public_key(
     key: &PrivateKeyDer<'_>,
     public: &SubjectPublicKeyInfo<'_>,

@@ -15,12 +15,14 @@
 
 #![forbid(unsafe_code)]
 
+mod algorithm;
 mod chain;
 mod credentials;
 mod error;
 mod expiry;
 mod key;
 mod pem;
+mod pss_key;
 mod read;
 mod revocation;
 mod standing;

@@ -4,13 +4,18 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use leveret_bytes::decode_text;
+use rustls::CertificateError;
+use rustls::pki_types::CertificateDer;
 use webpki::{
     CertRevocationList, ExpirationPolicy, OwnedCertRevocationList, RevocationCheckDepth,
     RevocationOptions, RevocationOptionsBuilder, UnknownStatusPolicy,
 };
 use x509_parser::num_bigint::BigUint;
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
+use crate::algorithm::{Signed, unsupported_signature};
+use crate::chain::{CHAIN_LENGTH_MAX, issuer_key_id};
+use crate::error::from_webpki;
 use crate::pem::Block;
 use crate::view::View;
 use crate::{FileError, expiry, pem};
@@ -43,6 +48,11 @@ impl CrlCheck {
         }
     }
 
+    /// Whether a certificate is refused if its issuer has no list.
+    pub(crate) fn needs_lists(self) -> bool {
+        matches!(self, CrlCheck::Peer | CrlCheck::Chain)
+    }
+
     pub(crate) fn options<'a>(
         self,
         lists: &'a [&'a CertRevocationList<'a>],
@@ -65,7 +75,12 @@ pub(crate) struct List {
     pub parsed: CertRevocationList<'static>,
     pub view: Option<View>,
     /// The issuer's name in DER.
-    pub issuer: Vec<u8>,
+    issuer: Vec<u8>,
+    /// The identifier of the issuer's key, if the list states it.
+    key_id: Option<Vec<u8>>,
+    signed: Signed,
+    /// The certificate in the CA file whose key has signed the list.
+    signer: Option<CertificateDer<'static>>,
     path: PathBuf,
     issued_s: i64,
     number: Option<BigUint>,
@@ -86,7 +101,16 @@ impl List {
         let parsed = parsed.map_err(|error| wrong(error.to_string()))?.into();
         let (_, list) =
             CertificateRevocationList::from_der(der).map_err(|error| wrong(error.to_string()))?;
+        let signed = Signed::parse(der).ok_or_else(|| wrong("no signature".to_owned()))?;
+        if !signed.is_supported() {
+            let problem = unsupported_signature(&list.signature_algorithm);
+            let reason = format!("the revocation list {problem}");
+            return Err(FileError::new(path, reason));
+        }
         Ok(List {
+            key_id: issuer_key_id(list.extensions()).map(<[u8]>::to_vec),
+            signed,
+            signer: None,
             parsed,
             view,
             issuer: list.issuer().as_raw().to_vec(),
@@ -96,6 +120,75 @@ impl List {
             expires_s: list.next_update().map_or(i64::MAX, |at| at.timestamp()),
         })
     }
+
+    fn is_signed_by(&self, ca: &X509Certificate<'_>) -> bool {
+        ca.subject().as_raw() == self.issuer && self.signed.is_by(ca)
+    }
+
+    /// Whether the list applies to `certificate`, which is so if one key has signed both. A CA often
+    /// keeps its name when it gets a new key. `presented` is a peer's certificate of the list's key.
+    pub(crate) fn applies_to(
+        &self,
+        certificate: &[u8],
+        presented: Option<&X509Certificate<'_>>,
+    ) -> Applies {
+        let parsed = expiry::parse(certificate);
+        let parsed = parsed.filter(|parsed| parsed.issuer().as_raw() == self.issuer);
+        let Some((parsed, signed)) = parsed.zip(Signed::parse(certificate)) else {
+            return Applies::No;
+        };
+        let trusted = self.signer.as_ref().and_then(|der| expiry::parse(der));
+        let key_ids = issuer_key_id(parsed.extensions()).zip(self.key_id.as_deref());
+        match trusted.as_ref().or(presented) {
+            Some(signer) if signed.is_by(signer) => Applies::Yes,
+            // The signature of a trusted CA may have an algorithm that cannot be verified.
+            Some(_) if signed.is_supported() => Applies::No,
+            _ if key_ids.is_some_and(|(own, listed)| own != listed) => Applies::No,
+            _ => Applies::Perhaps,
+        }
+    }
+}
+
+/// Whether a list applies to a certificate. The surest answer sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Applies {
+    Yes,
+    /// The names are equal, and the list's key is unknown. It may be damaged or forged.
+    Perhaps,
+    No,
+}
+
+/// The lists that may apply to a peer's certificates. webpki consults only the first list with an
+/// issuer's name, and refuses the peer if that list's signature is wrong.
+pub(crate) fn for_chain<'a>(
+    lists: &'a [List],
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+) -> Result<Vec<&'a CertRevocationList<'static>>, CertificateError> {
+    if lists.is_empty() {
+        return Ok(Vec::new());
+    }
+    if intermediates.len() > CHAIN_LENGTH_MAX {
+        return Err(from_webpki(webpki::Error::MaximumPathDepthExceeded));
+    }
+    let others = Vec::from_iter(intermediates.iter().filter_map(|der| expiry::parse(der)));
+    let rank = |list: &'a List| {
+        let is_signer =
+            |other: &&X509Certificate<'_>| list.signer.is_none() && list.is_signed_by(other);
+        let presented = others.iter().find(is_signer);
+        let chain = std::iter::once(leaf.as_ref()).chain(intermediates.iter().map(AsRef::as_ref));
+        let answers = chain
+            .map(|der| list.applies_to(der, presented))
+            .zip(0usize..);
+        let best = answers
+            .min()
+            .filter(|(applies, _)| *applies != Applies::No)?;
+        Some((best, &list.parsed))
+    };
+    let mut ranked = Vec::from_iter(lists.iter().filter_map(rank));
+    // The sort is stable, so the newest list of a key stays first.
+    ranked.sort_by_key(|(rank, _)| *rank);
+    Ok(ranked.into_iter().map(|(_, list)| list).collect())
 }
 
 /// The path itself, or the files in it if it is a directory. Hidden files are skipped.
@@ -164,6 +257,7 @@ fn load_file(path: &Path, is_source: bool) -> Result<Vec<List>, FileError> {
 pub(crate) fn load(
     check: CrlCheck,
     (ca_file, ca_blocks): (&Path, &[Block]),
+    authorities: &[CertificateDer<'static>],
     sources: &[PathBuf],
 ) -> Result<Vec<List>, FileError> {
     if check == CrlCheck::Off {
@@ -175,22 +269,33 @@ pub(crate) fn load(
             lists.extend(load_file(&path, path == *source)?);
         }
     }
-    if lists.is_empty() && check != CrlCheck::BestEffort {
+    if lists.is_empty() && check.needs_lists() {
         let reason = "has no revocation list, and `crl_check` needs one. Append the output of \
                       `openssl ca -gencrl` to the CA file, or put it into the directory \
                       `ssl_options.crl_sources.1.path`";
         let path = sources.first().map_or(ca_file, PathBuf::as_path);
         return Err(FileError::new(path, reason));
     }
+    let parsed = authorities
+        .iter()
+        .filter_map(|der| Some((der, expiry::parse(der)?)));
+    let parsed = Vec::from_iter(parsed);
+    for list in &mut lists {
+        let signer = parsed.iter().find(|(_, ca)| list.is_signed_by(ca));
+        list.signer = signer.map(|&(der, _)| der.clone());
+    }
     lists.sort_by(|a, b| (b.issued_s, &b.number).cmp(&(a.issued_s, &a.number)));
     Ok(lists)
 }
 
-/// Reports each issuer's newest list from the last tenth of its validity on. Lists last days or
+/// Reports each key's newest list from the last tenth of its validity on. Lists last days or
 /// hours, so the period that suits certificates would report them all the time.
 pub(crate) fn overdue(lists: &[List]) -> Vec<FileError> {
     let (now_s, mut issuers) = (expiry::now_s(), BTreeSet::new());
-    let newest = lists.iter().filter(|it| issuers.insert(it.parsed.issuer()));
+    let newest = lists.iter().filter(|list| {
+        let key = list.signer.as_deref().or(list.key_id.as_deref());
+        issuers.insert((&list.issuer, key))
+    });
     let due = newest.filter(|it| it.expires_s - now_s < (it.expires_s - it.issued_s) / 10);
     let report = |list: &List| {
         let reason = format!(

@@ -6,8 +6,9 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::X509Certificate;
 
+use crate::algorithm::Signed;
 use crate::expiry;
-use crate::revocation::List;
+use crate::revocation::{Applies, List};
 
 /// A revocation reaches this many levels of CAs. Real chains have at most five.
 const LEVELS_MAX: usize = 16;
@@ -25,17 +26,21 @@ impl Standing {
     /// names it, or if all certificates of its issuer are revoked.
     pub(crate) fn of_all(authorities: &[&CertificateDer<'_>], lists: &[List]) -> Vec<Standing> {
         let all = Vec::from_iter(authorities.iter().map(|der| expiry::parse(der)));
-        let is_listed = |ca: &X509Certificate<'_>| {
-            let list = lists.iter().find(|it| it.issuer == ca.issuer().as_raw());
-            // A root's serial number may equal that of a certificate that it has issued.
-            ca.issuer().as_raw() != ca.subject().as_raw()
-                && list
-                    .is_some_and(|it| matches!(it.parsed.find_serial(ca.raw_serial()), Ok(Some(_))))
+        let is_listed = |(der, ca): (&&CertificateDer<'_>, &Option<X509Certificate<'_>>)| {
+            let ranked = lists.iter().map(|list| (list.applies_to(der, None), list));
+            let list = ranked.min_by_key(|(applies, _)| *applies);
+            let list = list.filter(|(applies, _)| *applies != Applies::No);
+            ca.as_ref().zip(list).is_some_and(|(ca, (_, list))| {
+                // A root's serial number may equal that of a certificate that it has issued.
+                ca.issuer().as_raw() != ca.subject().as_raw()
+                    && matches!(list.parsed.find_serial(ca.raw_serial()), Ok(Some(_)))
+            })
         };
-        let mut revoked = Vec::from_iter(all.iter().map(|ca| ca.as_ref().is_some_and(is_listed)));
+        let mut revoked = Vec::from_iter(authorities.iter().zip(&all).map(is_listed));
         if revoked.contains(&true) {
+            let issuers = Vec::from_iter(authorities.iter().map(|der| issuers_of(der, &all)));
             for _ in 0..LEVELS_MAX {
-                revoked = with_next_level(&all, &revoked);
+                revoked = with_next_level(&issuers, &revoked);
             }
         }
         let standing = |(ca, is_revoked): (&Option<X509Certificate<'_>>, bool)| {
@@ -67,15 +72,24 @@ impl Standing {
     }
 }
 
-/// `revoked`, and the CAs whose issuer has only revoked certificates.
-fn with_next_level(all: &[Option<X509Certificate<'_>>], revoked: &[bool]) -> Vec<bool> {
-    let known = || all.iter().zip(revoked.iter().copied());
-    let has_revoked_issuer = |ca: &X509Certificate<'_>| {
-        let is_issuer = |it: &X509Certificate<'_>| it.subject().as_raw() == ca.issuer().as_raw();
-        let issuers = known().filter(|(it, _)| it.as_ref().is_some_and(is_issuer));
-        issuers.map(|(_, is_revoked)| is_revoked).min() == Some(true)
+/// The positions in `all` of the certificates of the key that has signed `der`. If the signature's
+/// algorithm cannot be verified, the issuer's name decides.
+fn issuers_of(der: &[u8], all: &[Option<X509Certificate<'_>>]) -> Vec<usize> {
+    let Some((ca, signed)) = expiry::parse(der).zip(Signed::parse(der)) else {
+        return Vec::new();
     };
-    known()
-        .map(|(ca, is_revoked)| is_revoked || ca.as_ref().is_some_and(has_revoked_issuer))
-        .collect()
+    let is_issuer = |other: &X509Certificate<'_>| {
+        other.subject().as_raw() == ca.issuer().as_raw()
+            && (!signed.is_supported() || signed.is_by(other))
+    };
+    let positions = 0..all.len();
+    Vec::from_iter(positions.filter(|at| all[*at].as_ref().is_some_and(is_issuer)))
+}
+
+/// `revoked`, and the CAs whose `issuers` are all revoked.
+fn with_next_level(issuers: &[Vec<usize>], revoked: &[bool]) -> Vec<bool> {
+    let next = |(issuers, is_revoked): (&Vec<usize>, &bool)| {
+        *is_revoked || issuers.iter().map(|at| revoked[*at]).min() == Some(true)
+    };
+    issuers.iter().zip(revoked).map(next).collect()
 }

@@ -1,10 +1,10 @@
 //! Verifies servers and clients with rustls-webpki.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::crypto;
 use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
@@ -13,14 +13,12 @@ use rustls::{
 };
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
+use crate::algorithm::ALGORITHMS;
 use crate::error::from_webpki;
 use crate::revocation::{self, List};
 use crate::standing::Standing;
 use crate::view::{Leaf, OverOriginal, View};
 use crate::{CrlCheck, FileError, pem};
-
-pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| crate::provider().signature_verification_algorithms);
 
 /// The side of a connection that a certificate is verified for.
 #[derive(Clone, Copy)]
@@ -60,7 +58,7 @@ impl Trust {
         if roots.is_empty() {
             return Err(FileError::new(path, "has no usable CA certificate"));
         }
-        let lists = revocation::load(crl_check, (path, &blocks), crl_sources)?;
+        let lists = revocation::load(crl_check, (path, &blocks), &certificates, crl_sources)?;
         let checks_authorities = crl_check != CrlCheck::Peer;
         let standings = Standing::of_all(&usable, if checks_authorities { &lists } else { &[] });
         Ok(Trust {
@@ -97,7 +95,9 @@ impl Trust {
         let algorithms: Vec<_> = ALGORITHMS.all.iter().map(over_original).collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             algorithms.iter().map(|it| it as _).collect();
-        let lists: Vec<_> = self.lists.iter().map(|list| &list.parsed).collect();
+        let lists = revocation::for_chain(&self.lists, leaf, intermediates)?;
+        // webpki checks nothing if it gets no list.
+        let lacks_list = lists.is_empty() && self.crl_check.needs_lists();
         let usage = match role {
             Role::Server(_) => KeyUsage::server_auth(),
             Role::Client => KeyUsage::client_auth(),
@@ -107,6 +107,7 @@ impl Trust {
             let is_short = path.intermediate_certificates().count() <= depth;
             let mut known = roots.iter().zip(&self.standings);
             match known.find(|(root, _)| std::ptr::eq(*root, path.anchor())) {
+                Some(_) if is_short && lacks_list => Err(webpki::Error::UnknownRevocationStatus),
                 Some((_, standing)) if is_short => standing.check(now),
                 _ => Err(webpki::Error::UnknownIssuer),
             }
@@ -144,6 +145,13 @@ pub struct Verifier {
     pub checks_purpose: bool,
     /// How many of a peer's intermediate certificates its path may have. The default is all.
     pub depth: usize,
+}
+
+impl Default for Verifier {
+    /// Accepts any server that has its certificate's key, and asks no client for a certificate.
+    fn default() -> Verifier {
+        Verifier::new(None)
+    }
 }
 
 impl Verifier {

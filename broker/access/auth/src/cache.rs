@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_config::{BackendKind, CacheSettings};
-use parking_lot::Mutex;
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
+use leveret_config::{BackendKind, CacheSettings};
+use parking_lot::Mutex;
 
 use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject};
 use crate::guard::Guard;

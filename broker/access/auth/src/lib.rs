@@ -8,7 +8,7 @@
 //! All backends run on one thread of their own, and each request has a timeout. A node that uses
 //! only stored users has no [`Auth`]. No error text contains a password or a token.
 //!
-//! `jsonwebtoken` reads and verifies tokens, on the ring that TLS already links. `ldap-parser`
+//! `jsonwebtoken` reads and verifies tokens, on the aws-lc-rs that TLS already links. `ldap-parser`
 //! decodes LDAP responses, and this crate encodes the three requests. The client `ldap3` 0.12 is
 //! not used because it panics on malformed responses and does not bound their nesting, so a faulty
 //! directory could abort the broker.

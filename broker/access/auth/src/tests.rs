@@ -4,13 +4,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use leveret_config::Config;
 use leveret_stats::Logins;
 use leveret_topology::{AccessRequest, ExternalPermissions, Permission, Resource, Topology};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 
 use crate::backend::now_ms;
@@ -223,7 +223,8 @@ fn expired_unsigned_forged_and_wrong_audience_tokens_are_refused() {
     let signed = |changes| signer.sign(&claims(changes));
     let with_public_key_as_secret = {
         let signed = unsigned(&json!({"alg": "HS256", "kid": "k"}), &valid);
-        let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, signer.1.public_key().as_ref());
+        let key =
+            aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, signer.1.public_key().as_ref());
         format!(
             "{signed}.{}",
             BASE64.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes()))

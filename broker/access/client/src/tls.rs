@@ -56,6 +56,7 @@ impl TlsOptions {
             let ca = self.ca_file.as_deref().or(system_ca_file());
             let ca = ca.ok_or_else(|| format!("the system has no CA certificates. {REMEDY}"))?;
             files.ca = Some(ca.to_owned());
+            files.is_system_ca = self.ca_file.is_none();
         }
         files.certificate.clone_from(&self.cert_file);
         files.key.clone_from(&self.key_file);

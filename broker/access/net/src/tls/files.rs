@@ -65,6 +65,7 @@ pub(super) fn files(config: &TlsConfig) -> Result<Files, TlsError> {
 /// Reads the files and makes the configuration of new connections.
 pub(super) fn load(config: &TlsConfig) -> Result<Acceptor, TlsError> {
     let credentials = files(config)?.load()?;
+    credentials.check_own_algorithms()?;
     let identity = credentials.identity();
     let identity = identity.ok_or(TlsError::Missing("ssl_options.certfile"))?;
     let provider = provider(&config.limits, identity.key.algorithm())?;
