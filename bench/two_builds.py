@@ -18,7 +18,7 @@ sys.path[:0] = [str(ROOT), str(ROOT / "tests"), str(ROOT / "tests/spec")]
 
 from harness.paths import TARGET  # noqa: E402
 
-from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, LEVERET, ONE_WORKER, WITH_TLS, Broker, Variant  # noqa: E402
+from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, LEVERET, ONE_WORKER, PLAIN_PEERS, WITH_TLS, Broker, Variant  # noqa: E402
 from bench.figures.probes import Probe, Trial, dead_letters, timed  # noqa: E402
 from bench.figures.sections import ACKED, CPU, DURABLE, QUORUM, Figure, rate  # noqa: E402
 
@@ -37,6 +37,9 @@ LOADS: dict[str, tuple[Probe, Figure]] = {
     "32 durable callers": (timed(f"rpc --callers 32 --servers 4 {QUORUM}", 1.25), CALLS),
     "200 durable callers": (timed(f"rpc --callers 200 --servers 4 {QUORUM}", 1.25), CALLS),
     "cost of durable, 1 KiB": (timed(f"run --size 1024 {DURABLE} --confirm-window 1000", 1.25), CPU),
+    "cost of durable, 1 MiB": (timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 1.25), CPU),
+    "cost of 1 caller": (timed("rpc", 1.25), CPU),
+    "cost of 32 callers": (timed("rpc --callers 32 --servers 4", 1.25), CPU),
 }
 
 
@@ -59,6 +62,7 @@ KEY_RATIOS = [
     Pair(1, ["1 caller"]),
     Pair(1, ["cost of durable, 1 KiB"], ONE_WORKER, WITH_TLS),
     Pair(3, ["cost of durable, 1 KiB"], ONE_WORKER, WITH_TLS),
+    Pair(3, ["cost of durable, 1 KiB", "cost of durable, 1 MiB", "cost of 1 caller", "cost of 32 callers"], PLAIN_PEERS, ONE_WORKER),
 ]
 
 

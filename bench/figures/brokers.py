@@ -27,17 +27,19 @@ QUIET_CORES, SETTLE_TIMEOUT_S = 0.15, 4
 
 @dataclass(frozen=True)
 class Variant:
-    """Settings of Leveret that differ from its defaults. TLS applies to clients and between nodes."""
+    """Settings of Leveret that differ from its defaults. `has_tls` gives certificates to clients' listeners and to the nodes."""
 
     title: str = LEVERET
     workers: int | None = None
     has_tls: bool = False
+    has_plain_peers: bool = False
 
 
 DEFAULTS = Variant()
 ONE_WORKER = Variant("1 worker", 1)
 FOUR_WORKERS = Variant("4 workers", 4)
 WITH_TLS = Variant("1 worker, TLS", 1, has_tls=True)
+PLAIN_PEERS = Variant("1 worker, plain between nodes", 1, has_plain_peers=True)
 
 
 def use_tls(nodes: list[Server], authority: Authority) -> list[int]:
@@ -161,6 +163,8 @@ class Broker:
             self.tls_uris = [f"amqps://127.0.0.1:{port}?cacertfile={authority.pem}" for port in use_tls(self.nodes, authority)]
         for node in self.nodes:
             node.settings.update(self.plugin_settings())
+            if self.variant.has_plain_peers:
+                node.settings["cluster.encryption"] = "false"
             if self.variant.workers:
                 node.settings["leveret.worker_threads"] = self.variant.workers
             # A default node serves HTTP and metrics, which the test harness turns off.

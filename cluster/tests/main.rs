@@ -3,6 +3,7 @@
 mod bootstrap;
 mod common;
 mod corpus;
+mod encryption;
 mod group;
 mod log_storage;
 mod network;

@@ -42,7 +42,7 @@ fn impatient(node: u64, tls: Option<&Certificates>) -> PeersConfig {
         straight: Duration::from_millis(100),
         ..Timing::default()
     };
-    config.tls = tls.and_then(|files| files.tls("127.0.0.1"));
+    config.encryption = tls.map(|files| files.tls("127.0.0.1")).unwrap_or_default();
     config
 }
 

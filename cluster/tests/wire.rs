@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use leveret_cluster::peers::{DialError, Handlers, PeerState, Peers, PeersConfig};
+use leveret_cluster::wire::encryption::Encryption;
 use leveret_cluster::wire::frame::{Header, OutFrame};
 use leveret_cluster::wire::handshake::{self, HandshakeError};
 use leveret_cluster::wire::hello::{Cookie, Hello, Purpose, Role};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use leveret_cluster::wire::{ReadHalf, WriteHalf, split};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Join};
 use tokio::net::TcpStream;
 
 use crate::common::report_duration;
@@ -61,7 +63,7 @@ async fn dial(port: u16) -> TcpStream {
 }
 
 /// Everything up to the end of the stream.
-async fn rest(stream: &mut TcpStream) -> Vec<u8> {
+async fn rest(stream: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {
     let mut bytes = Vec::new();
     match soon(stream.read_to_end(&mut bytes)).await {
         Ok(_) => {}
@@ -70,23 +72,18 @@ async fn rest(stream: &mut TcpStream) -> Vec<u8> {
     bytes
 }
 
-async fn shake(stream: &mut TcpStream, hello: &Hello) -> Result<Hello, HandshakeError> {
-    let (mut read, mut write) = stream.split();
+/// Shakes hands as release 0.6.0 does, and returns the plain stream.
+async fn shake(port: u16, hello: &Hello) -> Result<Join<ReadHalf, WriteHalf>, HandshakeError> {
+    let stream = split(dial(port).await);
+    let route = ("127.0.0.1", &Encryption::Off);
     let cookie = Cookie::new("a secret");
-    soon(handshake::dial(
-        &mut read,
-        &mut write,
-        hello,
-        &cookie,
-        |_| Ok(()),
-    ))
-    .await
+    let connected = soon(handshake::dial(stream, route, hello, &cookie, |_| Ok(()))).await?;
+    Ok(tokio::io::join(connected.read, connected.write))
 }
 
 /// Asserts that a valid peer can still connect.
 async fn still_works(port: u16, served: &AtomicUsize) {
-    let mut stream = dial(port).await;
-    shake(&mut stream, &hello(2, Purpose::Session))
+    let stream = shake(port, &hello(2, Purpose::Session))
         .await
         .expect("a peer");
     until("the peer is served", || served.load(Ordering::Relaxed) == 1).await;
@@ -197,10 +194,7 @@ async fn garbage_and_huge_lengths_are_closed() {
     let mut flags = good.clone();
     flags[5] = 0x80;
     for bad in [checksum, huge, flags] {
-        let mut stream = dial(port).await;
-        shake(&mut stream, &hello(2, Purpose::Raft))
-            .await
-            .expect("a peer");
+        let mut stream = shake(port, &hello(2, Purpose::Raft)).await.expect("a peer");
         stream.write_all(&good).await.expect("room");
         until("it is served", || served.load(Ordering::Relaxed) == 1).await;
         stream.write_all(&bad).await.expect("room");
@@ -267,7 +261,7 @@ async fn rejected_peer_gets_reason() {
         ),
     ];
     for (wrong, reason) in cases {
-        let refused = shake(&mut dial(port).await, &wrong).await;
+        let refused = shake(port, &wrong).await.map(drop);
         let Err(HandshakeError::Refused {
             reason: refusal, ..
         }) = refused
@@ -278,6 +272,26 @@ async fn rejected_peer_gets_reason() {
     }
     assert_eq!(served.load(Ordering::Relaxed), 0);
     still_works(port, &served).await;
+}
+
+#[tokio::test]
+async fn plain_peer_is_refused_after_the_finalize_unless_encryption_is_off() {
+    let tool = hello(3, Purpose::Founding);
+    for (encryption, is_refused) in [(Encryption::Generated, true), (Encryption::Off, false)] {
+        let config = PeersConfig {
+            encryption,
+            ..config(1)
+        };
+        let (peers, port, _) = victim(config).await;
+        shake(port, &tool).await.expect("the previous release");
+        peers.set_data_version(leveret_cluster::version::NEWEST);
+        let refusal = shake(port, &tool)
+            .await
+            .err()
+            .map(|error| error.to_string());
+        let is_named = refusal.map(|text| text.contains("plain connections are refused"));
+        assert_eq!(is_named, is_refused.then_some(true));
+    }
 }
 
 #[tokio::test]
@@ -331,10 +345,7 @@ async fn idle_connection_is_closed() {
         ..config(1)
     };
     let (_peers, port, served) = victim(slow).await;
-    let mut stream = dial(port).await;
-    shake(&mut stream, &hello(2, Purpose::Raft))
-        .await
-        .expect("a peer");
+    let mut stream = shake(port, &hello(2, Purpose::Raft)).await.expect("a peer");
     until("it is served", || served.load(Ordering::Relaxed) == 1).await;
     // A partial frame does not keep the connection open.
     stream.write_all(&[0; 10]).await.expect("room");
@@ -348,8 +359,8 @@ async fn tls_requires_certificates_on_both_sides() {
         Certificates::new(&["127.0.0.1", "example"]),
         Certificates::new(&["127.0.0.1"]),
     );
-    let with = |node, tls| PeersConfig {
-        tls,
+    let with = |node, encryption| PeersConfig {
+        encryption,
         ..config(node)
     };
     let (one, first) = node(with(1, ours.tls("127.0.0.1")), Handlers::default()).await;
@@ -372,7 +383,7 @@ async fn tls_requires_certificates_on_both_sides() {
     soon(link.sender().ended()).await;
 
     let strangers = [
-        ("no TLS", with(3, None)),
+        ("no TLS", with(3, Encryption::Off)),
         ("another authority", with(3, others.tls("127.0.0.1"))),
     ];
     for (what, stranger) in strangers {
@@ -390,7 +401,7 @@ async fn tls_requires_certificates_on_both_sides() {
         matches!(asked, Err(DialError::Handshake(HandshakeError::Stream(_)))),
         "{asked:?}"
     );
-    let plain = Peers::new(with(5, None), Handlers::default());
+    let plain = Peers::new(with(5, Encryption::Off), Handlers::default());
     let (listener, fifth) = bind().await;
     plain.listen(listener);
     let asked = one

@@ -79,5 +79,5 @@ def test_key_ratios_are_measured_in_one_run(binary):
     table = subprocess.check_output([sys.executable, ROOT / "bench/two_builds.py", *programs, "--key-ratios", "--tiny", "--rounds=1"], text=True)
     rows = [line.split(" | ") for line in table.splitlines()[2:]]
     earlier, workers, tls = "new / earlier build", "4 workers / 1 worker", "1 worker, TLS / 1 worker"
-    assert [row[1] for row in rows] == [earlier, earlier, workers, workers, earlier, tls, tls]
+    assert [row[1] for row in rows] == [earlier, earlier, workers, workers, earlier, tls, tls, *["1 worker / 1 worker, plain between nodes"] * 4]
     assert all(float(row[5]) > 0 for row in rows)

@@ -10,5 +10,5 @@ from previous_release import PREVIOUS
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     is_long = collection_path.name in ("test_installed.py", "test_packages.py", "test_skipped_releases.py")
-    is_long |= collection_path.name == "test_rolling_upgrade.py" and not os.environ.get(PREVIOUS.variable)
+    is_long |= collection_path.name in ("test_rolling_upgrade.py", "test_encryption_upgrade.py") and not os.environ.get(PREVIOUS.variable)
     return True if is_long and not config.getoption("--long") else None

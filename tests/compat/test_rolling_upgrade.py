@@ -365,8 +365,8 @@ def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, clos
     joiner = cluster.add()
     joiner.binary = old
     joiner.start(wait=False)
-    refusal = f"the cluster requires version {NEWEST}, and the newest version of {name_of(joiner)} is {PREVIOUS.version}"
-    until(lambda: refusal in joiner.log(), "the node is refused")
+    refusal = f"{name_of(joiner)} is not accepted: plain connections are refused"
+    until(lambda: refusal in first.log(), "the node is refused")
     joiner.kill()
     assert len(status(first)["disk_nodes"]) == 3
 

@@ -11,6 +11,7 @@ import uuid
 from pathlib import Path
 
 import pytest
+from harness.certificates import replace
 from harness.clock import HostClock
 from harness.cluster import Cluster, ctl, name_of, rows, wait_for_voters, wipe
 from harness.doctor import connect, cure, find, paste, poll, shell
@@ -471,6 +472,16 @@ def test_wrong_cookie(make, tmp_path):
         odd.start()
 
     cure(first, "peer_rejected", by_hand=copy_cookie)
+
+
+def test_weak_cookie(launch, tmp_path):
+    cookie, second = tmp_path / "cookie", tmp_path / "cookie.second"
+    replace(cookie, "secret cookie here")
+    with launch("cookie", **{"cluster.cookie_file": cookie, "cluster.listen": f"127.0.0.1:{free_port()}"}).start() as node:
+        assert find(node, "weak_cookie", "well known")["severity"] == "serious"
+        replace(second, "tulip")
+        replace(cookie, "5e0c1b7d29f84a63b0d7e19c4f2a8d56")
+        cure(node, "weak_cookie", "fewer than 20", by_hand=second.unlink, client=connect(node))
 
 
 def test_missing_nodes(make):

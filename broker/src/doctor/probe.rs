@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use leveret_doctor::facts::Probe;
-use leveret_node::Node;
+use leveret_cluster::wire::weak_cookie::Weakness;
+use leveret_doctor::facts::{Probe, WeakCookie};
+use leveret_node::{Node, cookie_weakness};
 use leveret_stats::{ListenerReport, Series};
 use leveret_storage::Location;
 use parking_lot::Mutex;
@@ -95,6 +96,10 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Probe {
         guest_listeners: open.map(|listener| listener.address.to_string()).collect(),
         file_problems: leveret_tls::status().problems,
         starved_of_bytes: is_starved.then_some(config.journal.segment_size_bytes),
+        weak_cookie: cookie_weakness(config).map(|weakness| match weakness {
+            Weakness::WellKnown => WeakCookie::WellKnown,
+            Weakness::Short => WeakCookie::Short,
+        }),
     }
 }
 

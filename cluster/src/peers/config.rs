@@ -1,14 +1,13 @@
 //! The identities and settings with which a node connects to its peers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::name::{NodeAddress, NodeName};
 use crate::timeouts::{CONNECTION_ENDS_AFTER, FailureTimeout};
 use crate::version::VersionRange;
+use crate::wire::encryption::Encryption;
 use crate::wire::hello::{ClusterId, Cookie, Hello, NodeId, Purpose, nonce, random_u64};
 use crate::wire::sender::LaneBounds;
-use crate::wire::tls::Tls;
 
 /// The identity that this node presents to peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +40,12 @@ impl Me {
         })
     }
 
-    pub(super) fn hello(&self, purpose: Purpose, versions: VersionRange) -> std::io::Result<Hello> {
+    pub(super) fn hello(
+        &self,
+        purpose: Purpose,
+        versions: VersionRange,
+        prefers_plain: bool,
+    ) -> std::io::Result<Hello> {
         Ok(Hello {
             purpose,
             cluster: self.cluster,
@@ -49,7 +53,7 @@ impl Me {
             disk_id: self.disk_id,
             boot: self.boot,
             name: self.name.clone(),
-            nonce: nonce(versions)?,
+            nonce: nonce(versions, prefers_plain)?,
         })
     }
 }
@@ -119,8 +123,8 @@ pub struct PeersConfig {
     pub port: Option<u16>,
     /// The cluster's secret.
     pub cookie: Cookie,
-    /// The TLS configuration, or `None` for unencrypted connections.
-    pub tls: Option<Arc<Tls>>,
+    /// How connections are protected.
+    pub encryption: Encryption,
     /// Timeouts and intervals.
     pub timing: Timing,
     /// The send queue limits of each connection.
@@ -128,13 +132,13 @@ pub struct PeersConfig {
 }
 
 impl PeersConfig {
-    /// The default timing and limits, without TLS.
+    /// The default timing and limits, and TLS with a generated key.
     pub fn new(me: Me, cookie: Cookie) -> PeersConfig {
         PeersConfig {
             me,
             port: None,
             cookie,
-            tls: None,
+            encryption: Encryption::default(),
             timing: Timing::default(),
             bounds: LaneBounds::default(),
         }

@@ -20,10 +20,10 @@ use super::{
 };
 use crate::name::NodeAddress;
 use crate::wire::frame::{FrameReader, flags};
-use crate::wire::handshake::{self, HandshakeError};
+use crate::wire::handshake::{self, Connected, HandshakeError};
 use crate::wire::hello::{Cookie, Hello, NodeId, Purpose};
 use crate::wire::sender::{FrameSender, Lane};
-use crate::wire::{ReadHalf, WriteHalf, tls};
+use crate::wire::{Stream, split};
 
 /// A connection that lasted this long is redialled without backoff.
 const LONG: std::time::Duration = std::time::Duration::from_secs(1);
@@ -64,12 +64,6 @@ pub enum DialError {
     /// The attempt timed out.
     #[error("timed out")]
     TimedOut,
-}
-
-pub(super) struct Connected {
-    hello: Hello,
-    pub(super) read: ReadHalf,
-    pub(super) write: WriteHalf,
 }
 
 /// Calls `dial` with each of the node's cookies, for as long as the peer refuses them.
@@ -113,8 +107,8 @@ async fn connect(
         let socket = socket.map_err(|_| DialError::TimedOut)?.map_err(failed)?;
         let place = socket.peer_addr().ok();
         configure(&socket, inner, purpose).map_err(failed)?;
-        let stream = tls::connected(socket, &address.host, inner.tls.as_deref());
-        Ok((shake(inner, stream, purpose, cookie, judge).await?, place))
+        let shaken = shake(inner, split(socket), address, purpose, cookie, judge);
+        Ok((shaken.await?, place))
     };
     let (connected, place) = with_each_cookie(inner, dial).await?;
     // Cache the address only after the handshake, because another node may have taken it.
@@ -184,25 +178,22 @@ async fn connect_through(
         })?;
         (relay.read, relay.write)
     };
-    let stream = tls::connected_over(stream, &address.host, inner.tls.as_deref());
     let judge = |hello: &Hello| fits(inner, peer, purpose, hello);
-    shake(inner, stream, purpose, cookie, judge).await
+    shake(inner, stream, address, purpose, cookie, judge).await
 }
 
-/// Awaits `stream` and runs the handshake on it, under one timeout.
+/// Runs the handshake on a stream to `address`, under its timeout.
 async fn shake(
     inner: &Inner,
-    stream: impl Future<Output = io::Result<(ReadHalf, WriteHalf)>>,
+    stream: Stream,
+    address: &NodeAddress,
     purpose: Purpose,
     cookie: Cookie,
     judge: impl FnOnce(&Hello) -> Result<(), String>,
 ) -> Result<Connected, DialError> {
-    let shake = async {
-        let (mut read, mut write) = stream.await.map_err(HandshakeError::Stream)?;
-        let me = inner.hello(purpose).map_err(HandshakeError::Stream)?;
-        let hello = handshake::dial(&mut read, &mut write, &me, &cookie, judge).await?;
-        Ok(Connected { hello, read, write })
-    };
+    let me = inner.hello(purpose).map_err(HandshakeError::Stream)?;
+    let route = (address.host.as_str(), &inner.encryption);
+    let shake = handshake::dial(stream, route, &me, &cookie, judge);
     match timeout(inner.timing.handshake, shake).await {
         Ok(shaken) => shaken.map_err(DialError::Handshake),
         Err(_) => Err(HandshakeError::TimedOut.into()),

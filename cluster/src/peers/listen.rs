@@ -1,7 +1,6 @@
 //! Accepts and authenticates incoming connections, and passes them to their handlers.
 
 use std::collections::HashMap;
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +12,13 @@ use tokio::time::{Instant, timeout};
 use super::complaints::Complaints;
 use super::inbound::{Answers, Inbound};
 use super::link::PeerId;
+use super::throttle::Source;
 use super::{ContactRecorder, Inner, dial, relay};
 use crate::wire::frame::FrameReader;
-use crate::wire::handshake::{self, HandshakeError};
+use crate::wire::handshake::{self, Connected, HandshakeError};
 use crate::wire::hello::{Hello, Purpose};
 use crate::wire::sender::FrameSender;
-use crate::wire::{ReadHalf, WriteHalf, tls};
+use crate::wire::{Stream, split};
 
 /// Maximum concurrent handshakes. Further connections are closed.
 pub const HANDSHAKES_MAX: usize = 64;
@@ -34,7 +34,7 @@ struct Handshakes {
 }
 
 /// A handshake slot, released on drop.
-struct Place(Arc<Mutex<Handshakes>>, IpAddr);
+pub(super) struct Place(Arc<Mutex<Handshakes>>, IpAddr);
 
 impl Place {
     fn take(handshakes: &Arc<Mutex<Handshakes>>, address: IpAddr) -> Option<Place> {
@@ -87,10 +87,9 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
         };
         let (inner, complaints) = (Arc::clone(&inner), Arc::clone(&complaints));
         leveret_host::spawn(async move {
-            let shaken = timeout(inner.timing.handshake, shake(&inner, socket)).await;
-            drop(place);
+            let shaken = timeout(inner.timing.handshake, shake(&inner, socket, place)).await;
             match shaken.unwrap_or(Err(HandshakeError::TimedOut)) {
-                Ok((hello, read, write)) => admit(inner, address, hello, read, write),
+                Ok(connected) => admit(inner, address, connected),
                 // Peers may dial just before this node learns the member list. They will retry.
                 Err(error @ HandshakeError::Unfit { .. }) if inner.entries.read().is_empty() => {
                     tracing::debug!(%address, "a connection was not taken yet: {error}");
@@ -116,31 +115,39 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
 async fn shake(
     inner: &Inner,
     socket: TcpStream,
-) -> Result<(Hello, ReadHalf, WriteHalf), HandshakeError> {
+    place: Place,
+) -> Result<Connected, HandshakeError> {
     // The purpose is not known yet. Replies are short, so the default send buffer will do.
     dial::configure(&socket, inner, Purpose::Session)?;
-    shake_over(inner, tls::accepted(socket, inner.tls.as_deref()).await?).await
+    shake_over(inner, split(socket), place.1, Some(place)).await
 }
 
-/// Runs the accepting side of the handshake.
+/// Runs the accepting side of the handshake. A throttled peer gives up its `place` before it waits,
+/// so that guessers do not fill the places of others.
 pub(super) async fn shake_over(
     inner: &Inner,
-    (mut read, mut write): (ReadHalf, WriteHalf),
-) -> Result<(Hello, ReadHalf, WriteHalf), HandshakeError> {
-    let me = |hello: &Hello| -> io::Result<Hello> { inner.hello(hello.purpose) };
-    let judge = |hello: &Hello| inner.judge(hello);
-    let hello = handshake::accept(&mut read, &mut write, me, &inner.cookie, judge).await?;
-    Ok((hello, read, write))
+    stream: Stream,
+    from: IpAddr,
+    mut place: Option<Place>,
+) -> Result<Connected, HandshakeError> {
+    let me = |hello: &Hello| inner.hello(hello.purpose);
+    let unproved = handshake::receive(stream, &inner.encryption, me).await?;
+    let source = Source::new(from, inner.names_member(&unproved.hello));
+    let turn = inner.throttle.lock().take_turn(source, Instant::now());
+    let turn = turn.ok_or(HandshakeError::Throttled)?;
+    if !turn.wait.is_zero() {
+        drop(place.take());
+        tokio::time::sleep(turn.wait).await;
+    }
+    let key = unproved.verify(&inner.cookie)?;
+    inner.throttle.lock().give_back(&turn);
+    let verdict = inner.judge(&unproved.hello);
+    unproved.answer(&key, verdict).await
 }
 
 /// Gives a connection to its handler.
-pub(super) fn admit(
-    inner: Arc<Inner>,
-    address: std::net::SocketAddr,
-    hello: Hello,
-    read: ReadHalf,
-    write: WriteHalf,
-) {
+pub(super) fn admit(inner: Arc<Inner>, address: std::net::SocketAddr, connected: Connected) {
+    let Connected { hello, read, write } = connected;
     let purpose = hello.purpose;
     let peer = PeerId::from(&hello);
     let entry = match purpose {

@@ -31,10 +31,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::name::NodeAddress;
+use crate::wire::encryption::Encryption;
 use crate::wire::frame::Frame;
 use crate::wire::hello::{Cookie, Hello, NodeId, Purpose};
 use crate::wire::sender::{Lane, LaneBounds};
-use crate::wire::tls::Tls;
 
 mod complaints;
 mod config;
@@ -54,6 +54,7 @@ mod rejection;
 mod relay;
 pub(crate) mod repeats;
 mod reverse;
+mod throttle;
 mod versions;
 
 pub use config::{Me, Peer, PeersConfig, Timing};
@@ -98,7 +99,8 @@ struct Inner {
     me: RwLock<Me>,
     port: Option<u16>,
     cookie: Cookie,
-    tls: Option<Arc<Tls>>,
+    encryption: Encryption,
+    throttle: Mutex<throttle::Throttle>,
     timing: Timing,
     bounds: LaneBounds,
     handlers: Handlers,
@@ -194,9 +196,19 @@ impl Inner {
         }
     }
 
+    /// Whether a hello, which need not be authenticated, has the ids of a member.
+    fn names_member(&self, hello: &Hello) -> bool {
+        let is_of_cluster = hello.cluster == self.me.read().cluster;
+        let entry = self.entry(hello.node).filter(|_| is_of_cluster);
+        entry.is_some_and(|entry| entry.peer.disk_id.is_none_or(|id| id == hello.disk_id))
+    }
+
     /// This node's hello.
     fn hello(&self, purpose: Purpose) -> std::io::Result<Hello> {
-        self.me.read().hello(purpose, self.versions.own())
+        let prefers_plain = self.encryption.is_off();
+        self.me
+            .read()
+            .hello(purpose, self.versions.own(), prefers_plain)
     }
 }
 
@@ -212,7 +224,8 @@ impl Peers {
             me: RwLock::new(config.me),
             port: config.port,
             cookie: config.cookie,
-            tls: config.tls,
+            encryption: config.encryption,
+            throttle: Mutex::default(),
             timing: config.timing,
             bounds: config.bounds,
             handlers,

@@ -21,13 +21,11 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{DialError, Entry, Inner, Peers, dial, kind, listen};
+use crate::wire::Stream;
 use crate::wire::frame::{Header, OutFrame};
 use crate::wire::handshake::HandshakeError;
 use crate::wire::hello::{NodeId, Purpose};
 use crate::wire::sender::{FrameSender, Lane};
-use crate::wire::{ReadHalf, WriteHalf, tls};
-
-type Stream = (ReadHalf, WriteHalf);
 
 /// This node's requests for reverse connections from one peer.
 #[derive(Default)]
@@ -142,22 +140,22 @@ async fn open(inner: &Arc<Inner>, entry: &Entry) -> Result<(), DialError> {
     let mut address = None;
     let mut outer = dial::connect_to(inner, entry, Purpose::Relay, &mut address).await?;
     let own = inner.me.read().node;
-    let accepted = async {
+    let named = async {
         let address = address.ok_or(io::ErrorKind::NotConnected)?;
         outer.write.write_all(&own.to_le_bytes()).await?;
         outer.write.flush().await?;
-        let stream = tls::accepted_over((outer.read, outer.write), inner.tls.as_deref()).await?;
-        io::Result::Ok((address, stream))
+        io::Result::Ok(address)
     };
-    let (address, stream) = accepted.await.map_err(HandshakeError::Stream)?;
-    let (hello, read, write) = listen::shake_over(inner, stream).await?;
-    if hello.purpose == Purpose::Session {
+    let address = named.await.map_err(HandshakeError::Stream)?;
+    let stream = (outer.read, outer.write);
+    let connected = listen::shake_over(inner, stream, address.ip(), None).await?;
+    if connected.hello.purpose == Purpose::Session {
         tracing::warn!(
-            peer = %hello.name,
+            peer = %connected.hello.name,
             "a peer cannot connect to this node; opening the connections for it, and no message \
              is lost. Check the firewall and this node's inter-node address"
         );
     }
-    listen::admit(Arc::clone(inner), address, hello, read, write);
+    listen::admit(Arc::clone(inner), address, connected);
     Ok(())
 }

@@ -158,8 +158,9 @@ mod tests {
     use super::*;
     use crate::name::NodeAddress;
     use crate::peers::{Handlers, Me, Peer, PeersConfig};
-    use crate::wire::handshake;
+    use crate::wire::encryption::Encryption;
     use crate::wire::hello::Cookie;
+    use crate::wire::{handshake, split};
 
     fn me(node: NodeId) -> Me {
         Me {
@@ -174,10 +175,12 @@ mod tests {
     /// Shakes hands as node 2 with the given range.
     async fn connect(port: u16, versions: VersionRange) -> Result<(), String> {
         let socket = TcpStream::connect(("127.0.0.1", port)).await;
-        let (mut read, mut write) = socket.expect("a connection").into_split();
-        let hello = me(2).hello(Purpose::Raft, versions).expect("random bytes");
+        let stream = split(socket.expect("a connection"));
+        let hello = me(2).hello(Purpose::Raft, versions, false);
+        let hello = hello.expect("random bytes");
+        let route = ("127.0.0.1", &Encryption::Generated);
         let cookie = Cookie::new("secret");
-        let shaken = handshake::dial(&mut read, &mut write, &hello, &cookie, |_| Ok(())).await;
+        let shaken = handshake::dial(stream, route, &hello, &cookie, |_| Ok(())).await;
         shaken.map(drop).map_err(|error| error.to_string())
     }
 

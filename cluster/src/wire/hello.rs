@@ -3,8 +3,9 @@
 //! ```text
 //! hello   length u16 of what follows | magic "LEVN" | version u16 | purpose u8 | zero u8 | cluster, 16 | node u64
 //!         | disk_id u64 | boot u64 | nonce, 32 | name
-//! nonce   tag "VERSIONS" | oldest version u16 | newest version u16 | random, 20
+//! nonce   tag "VERSIONS" | oldest version u16 | newest version u16 | prefers plain u8, from version 10 | random
 //! proof   HMAC-SHA-256 of (role u8 | length u32, first hello | length u32, second hello) under the cookie
+//! bound   the same under the key HMAC-SHA-256 of the session's keying material; the dialler's has no second hello
 //! ```
 //!
 //! Integers are little-endian. The dialler's hello is the first. A proof covers the sender's role,
@@ -41,6 +42,7 @@ pub(crate) const NONCE_BYTES: usize = 32;
 const MAGIC: [u8; 4] = *b"LEVN";
 /// The start of a nonce that carries a version range.
 const VERSIONS_TAG: [u8; 8] = *b"VERSIONS";
+const PREFERS_PLAIN_AT: usize = 12;
 const FIXED_BYTES: usize = 4 + 2 + 1 + 1 + 16 + 8 + 8 + 8 + NONCE_BYTES;
 /// The maximum value of a hello's length prefix.
 pub(crate) const HELLO_BYTES_MAX: usize = FIXED_BYTES + NAME_BYTES_MAX;
@@ -127,11 +129,15 @@ pub struct Hello {
     pub nonce: [u8; NONCE_BYTES],
 }
 
-/// Returns a new nonce that announces `versions`.
-pub(crate) fn nonce(versions: VersionRange) -> std::io::Result<[u8; NONCE_BYTES]> {
+/// Returns a new nonce that announces `versions`, and whether the node has encryption off.
+pub(crate) fn nonce(
+    versions: VersionRange,
+    prefers_plain: bool,
+) -> std::io::Result<[u8; NONCE_BYTES]> {
     let mut nonce = random::<NONCE_BYTES>()?;
     nonce[..8].copy_from_slice(&VERSIONS_TAG);
     nonce[8..12].copy_from_slice(&versions.to_bytes());
+    nonce[PREFERS_PLAIN_AT] = prefers_plain.into();
     Ok(nonce)
 }
 
@@ -141,6 +147,11 @@ impl Hello {
         let range = self.nonce.strip_prefix(&VERSIONS_TAG);
         let range = range.and_then(<[u8]>::first_chunk).copied();
         range.map_or(VersionRange::FIRST_RELEASE, VersionRange::from_bytes)
+    }
+
+    /// Whether the node has encryption off. Before version 10, the answer is random.
+    pub(super) fn prefers_plain(&self) -> bool {
+        self.nonce[PREFERS_PLAIN_AT] == 1
     }
 
     /// Encodes the hello with its length prefix.
@@ -273,27 +284,35 @@ impl Cookie {
         md5::Md5::digest(&self.secret).into()
     }
 
-    fn mac(&self, role: Role, first: &[u8], second: &[u8]) -> Option<Hmac<Sha256>> {
-        // HMAC accepts a key of any length, so this cannot fail.
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.secret).ok()?;
+    fn hmac(&self) -> Hmac<Sha256> {
+        Hmac::new_from_slice(&self.secret).expect("HMAC accepts a key of any length")
+    }
+
+    fn mac(&self, role: Role, first: &[u8], second: &[u8]) -> Hmac<Sha256> {
+        let mut mac = self.hmac();
         mac.update(&[role as u8]);
         for hello in [first, second] {
             mac.update(&(hello.len() as u32).to_le_bytes());
             mac.update(hello);
         }
-        Some(mac)
+        mac
+    }
+
+    /// The key of the proofs in the TLS session that has exported `binding`.
+    pub(super) fn bound_to(&self, binding: &[u8; 32]) -> Cookie {
+        let mut mac = self.hmac();
+        mac.update(binding);
+        Cookie::new(mac.finalize().into_bytes().to_vec())
     }
 
     /// The proof of `role` over both hellos, as they were on the wire, the dialler's first.
     pub fn prove(&self, role: Role, first: &[u8], second: &[u8]) -> [u8; PROOF_BYTES] {
-        self.mac(role, first, second)
-            .map_or([0; PROOF_BYTES], |mac| mac.finalize().into_bytes().into())
+        self.mac(role, first, second).finalize().into_bytes().into()
     }
 
     /// Verifies the proof of `role` in constant time.
     pub fn verify(&self, role: Role, first: &[u8], second: &[u8], proof: &[u8]) -> bool {
-        self.mac(role, first, second)
-            .is_some_and(|mac| mac.verify_slice(proof).is_ok())
+        self.mac(role, first, second).verify_slice(proof).is_ok()
     }
 }
 
@@ -361,12 +380,12 @@ mod tests {
             max: 0x0103,
         };
         let announced = Hello {
-            nonce: nonce(range).expect("random bytes"),
+            nonce: nonce(range, false).expect("random bytes"),
             ..hello()
         };
         assert_eq!(announced.nonce[..12], *b"VERSIONS\x02\0\x03\x01");
         assert_eq!(announced.versions(), range);
-        assert_ne!(announced.nonce, nonce(range).expect("random bytes"));
+        assert_ne!(announced.nonce, nonce(range, false).expect("random bytes"));
     }
 
     #[test]

@@ -7,11 +7,15 @@
 //! - [`pieces`]: fragmentation of large bodies.
 //! - `repeats`: leaves out the bytes that an earlier frame had.
 //! - [`sender`]: two priority lanes of outgoing frames, and their writer task.
-//! - [`tls`]: plain or mutual-TLS streams.
+//! - [`encryption`]: whether a connection uses TLS, and TLS with generated keys.
+//! - [`tls`]: the operator's certificates.
 //!
-//! All peer input is bounds-checked before use. As in Erlang, the cookie only controls who may
-//! connect. Without TLS, a connection has no man-in-the-middle protection after the handshake.
+//! All peer input is bounds-checked before use. A plain connection has no man-in-the-middle
+//! protection after the handshake.
 
+use leveret_host::net::TcpStream;
+
+pub mod encryption;
 pub mod frame;
 pub mod fuzzing;
 pub mod handshake;
@@ -23,6 +27,7 @@ mod rotation;
 pub mod sender;
 pub mod tls;
 mod tls_stream;
+pub mod weak_cookie;
 mod yielding;
 
 /// The read half of a connection.
@@ -30,3 +35,21 @@ pub type ReadHalf = Box<dyn tokio::io::AsyncRead + Send + Unpin>;
 
 /// The write half of a connection.
 pub type WriteHalf = Box<dyn tokio::io::AsyncWrite + Send + Unpin>;
+
+/// Both halves of a connection.
+pub type Stream = (ReadHalf, WriteHalf);
+
+/// Splits a socket into its halves.
+pub fn split(socket: impl Into<TcpStream>) -> Stream {
+    match socket.into() {
+        // These halves share no lock.
+        TcpStream::Os(socket) => {
+            let (read, write) = socket.into_split();
+            (Box::new(read), Box::new(write))
+        }
+        simulated => {
+            let (read, write) = tokio::io::split(simulated);
+            (Box::new(read), Box::new(write))
+        }
+    }
+}

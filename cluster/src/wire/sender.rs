@@ -372,6 +372,7 @@ impl FrameSender {
         while self.gather(&mut batch, &mut batcher).await {
             let mut slices = Vec::with_capacity(2 * batch.len());
             for (_, frame) in &batch {
+                leveret_host::frame_sent(&frame.head);
                 slices.push(IoSlice::new(&frame.head));
                 let parts = frame.body.parts().iter();
                 slices.extend(

@@ -1,18 +1,13 @@
-//! Streams between nodes: plain TCP, or mutual TLS with certificates from the cluster's CA.
+//! Mutual TLS between nodes, with certificates from the operator's CA.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use leveret_host::net::TcpStream;
-use leveret_tls::{Credentials, FileError, Files, Loaded, Verifier, Watched, explained};
-use rustls::pki_types::ServerName;
+use leveret_tls::{Credentials, FileError, Files, Loaded, Verifier, Watched};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ServerConfig};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::{ReadHalf, WriteHalf, tls_stream};
+use super::encryption::{client_between_nodes, provider, server_between_nodes};
 
 /// What a node allows in TLS connections with its peers. The default is TLS 1.3 with all checks.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +20,8 @@ pub struct TlsPolicy {
     pub skips_hostname: bool,
     /// A connecting peer's certificate need not permit client authentication.
     pub skips_purpose: bool,
+    /// A peer may have only the cookie and a generated key.
+    pub admits_generated_keys: bool,
 }
 
 /// An invalid TLS configuration.
@@ -106,96 +103,23 @@ impl Tls {
         self.0.current().flaw().map(TlsError::from)
     }
 
-    async fn accept(
-        &self,
-        socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    ) -> io::Result<(ReadHalf, WriteHalf)> {
-        let config = Arc::clone(&self.0.current().server);
-        let stream = TlsAcceptor::from(config).accept(socket).await;
-        Ok(tls_stream::split(stream.map_err(explained)?.into()))
+    pub(super) fn requires_certificate(&self) -> bool {
+        self.0.current().verifier.requires_certificate
     }
 
-    async fn connect(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        host: &str,
-    ) -> io::Result<(ReadHalf, WriteHalf)> {
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let config = Arc::clone(&self.0.current().client);
-        let stream = TlsConnector::from(config).connect(name, stream).await;
-        Ok(tls_stream::split(stream.map_err(explained)?.into()))
+    pub(super) fn server(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.0.current().server)
     }
-}
 
-/// The stream of an accepted socket.
-///
-/// # Errors
-/// TLS failed.
-pub async fn accepted(
-    socket: impl Into<TcpStream>,
-    tls: Option<&Tls>,
-) -> io::Result<(ReadHalf, WriteHalf)> {
-    match tls {
-        Some(tls) => tls.accept(Into::<TcpStream>::into(socket)).await,
-        None => Ok(plain(socket.into())),
+    pub(super) fn client(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.0.current().client)
     }
-}
-
-/// Like [`accepted`], over a reverse connection.
-pub(crate) async fn accepted_over(
-    (read, write): (ReadHalf, WriteHalf),
-    tls: Option<&Tls>,
-) -> io::Result<(ReadHalf, WriteHalf)> {
-    match tls {
-        Some(tls) => tls.accept(tokio::io::join(read, write)).await,
-        None => Ok((read, write)),
-    }
-}
-
-/// The stream of a socket that was connected to `host`.
-///
-/// # Errors
-/// The TLS handshake failed, for example because the peer's certificate is not valid for `host`.
-pub(crate) async fn connected(
-    socket: impl Into<TcpStream>,
-    host: &str,
-    tls: Option<&Tls>,
-) -> io::Result<(ReadHalf, WriteHalf)> {
-    match tls {
-        Some(tls) => tls.connect(socket.into(), host).await,
-        None => Ok(plain(socket.into())),
-    }
-}
-
-/// Like [`connected`], over a relayed stream to `host`.
-///
-/// # Errors
-/// TLS failed.
-pub(crate) async fn connected_over(
-    (read, write): (ReadHalf, WriteHalf),
-    host: &str,
-    tls: Option<&Tls>,
-) -> io::Result<(ReadHalf, WriteHalf)> {
-    match tls {
-        Some(tls) => tls.connect(tokio::io::join(read, write), host).await,
-        None => Ok((read, write)),
-    }
-}
-
-fn plain(socket: TcpStream) -> (ReadHalf, WriteHalf) {
-    if let TcpStream::Os(socket) = socket {
-        // These halves share no lock.
-        let (read, write) = socket.into_split();
-        return (Box::new(read), Box::new(write));
-    }
-    let (read, write) = tokio::io::split(socket);
-    (Box::new(read), Box::new(write))
 }
 
 fn configs(files: &Files, host: Option<String>, policy: &TlsPolicy) -> Result<Configs, TlsError> {
     let parts = |error: rustls::Error| TlsError::Parts(error.to_string());
     let credentials = files.load()?;
+    credentials.check_own_algorithms()?;
     let (Some(identity), Some(_)) = (credentials.identity(), &files.ca) else {
         return Err(TlsError::Parts(
             "a certificate and a CA file are required".into(),
@@ -206,12 +130,28 @@ fn configs(files: &Files, host: Option<String>, policy: &TlsPolicy) -> Result<Co
     verifier.checks_name = !policy.skips_hostname;
     verifier.checks_purpose = !policy.skips_purpose;
     verifier.depth = policy.depth.unwrap_or(usize::MAX);
+    verifier.requires_certificate = !policy.admits_generated_keys;
     let verifier = Arc::new(verifier);
-    let mut provider = leveret_tls::provider();
+    let mut provider = provider();
     provider.cipher_suites.retain(|suite| match &policy.suites {
         Some(allowed) => allowed.contains(&suite.suite().into()),
         None => suite.tls13().is_some(),
     });
+    let mut of_servers = Arc::clone(&verifier);
+    if policy.admits_generated_keys {
+        of_servers = Arc::default();
+        // A node with a generated key has only TLS 1.3.
+        if provider
+            .cipher_suites
+            .iter()
+            .all(|suite| suite.tls13().is_none())
+        {
+            let all = self::provider().cipher_suites.into_iter();
+            provider
+                .cipher_suites
+                .extend(all.filter(|suite| suite.tls13().is_some()));
+        }
+    }
     let mut versions = rustls::ALL_VERSIONS.to_vec();
     versions.retain(|version| {
         provider
@@ -229,11 +169,11 @@ fn configs(files: &Files, host: Option<String>, policy: &TlsPolicy) -> Result<Co
         .with_protocol_versions(&versions)
         .map_err(parts)?
         .dangerous()
-        .with_custom_certificate_verifier(verifier.clone())
+        .with_custom_certificate_verifier(of_servers)
         .with_client_cert_resolver(identity);
     Ok(Configs {
-        server: Arc::new(server),
-        client: Arc::new(client),
+        server: server_between_nodes(server),
+        client: client_between_nodes(client),
         credentials,
         verifier,
         host,

@@ -8,14 +8,14 @@ use leveret_tls::poll_read_tls;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use super::{ReadHalf, WriteHalf};
+use super::Stream;
 
 /// The most bytes that are encrypted for one socket write. With rustls's default of 64 KiB, a batch
 /// of frames would take several writes.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// The halves of an established session.
-pub(super) fn split<S>(mut stream: TlsStream<S>) -> (ReadHalf, WriteHalf)
+pub(super) fn split<S>(mut stream: TlsStream<S>) -> Stream
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -35,7 +35,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for PeerStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut self.0 {
+        let read = match &mut self.0 {
             TlsStream::Client(stream) => {
                 let (socket, session) = stream.get_mut();
                 poll_read_tls(socket, session, cx, buf)
@@ -44,7 +44,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for PeerStream<S> {
                 let (socket, session) = stream.get_mut();
                 poll_read_tls(socket, session, cx, buf)
             }
-        }
+        };
+        // A peer that exits sends no `close_notify`. The frames' lengths reveal a truncation.
+        read.map(|read| match read {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            other => other,
+        })
     }
 }
 

@@ -13,6 +13,7 @@ use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{
     Handler, Handlers, Inbound, Me, Peer, PeerState, Peers, PeersConfig, Timing,
 };
+use leveret_cluster::wire::encryption::Encryption;
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::wire::tls::{Tls, TlsPolicy};
 use leveret_tls::Files;
@@ -190,13 +191,18 @@ impl Certificates {
     }
 
     /// The configuration of a host.
-    pub fn tls(&self, host: &str) -> Option<Arc<Tls>> {
+    pub fn tls(&self, host: &str) -> Encryption {
+        self.encryption(host, TlsPolicy::default())
+    }
+
+    /// The configuration of a host, with this policy.
+    pub fn encryption(&self, host: &str, policy: TlsPolicy) -> Encryption {
         let file = |name: String| self.0.path().join(name);
         let mut files = Files::default();
         files.ca = Some(file("ca.pem".into()));
         files.certificate = Some(file(format!("{host}.pem")));
         files.key = Some(file(format!("{host}.key")));
-        let tls = Tls::load(files, None, TlsPolicy::default());
-        Some(Arc::new(tls.expect("a configuration")))
+        let tls = Tls::load(files, None, policy);
+        Encryption::Certificates(Arc::new(tls.expect("a configuration")))
     }
 }

@@ -79,6 +79,9 @@ pub trait Host: Send + Sync {
 
     /// Counts that the code reached `branch`.
     fn reached(&self, branch: &'static str);
+
+    /// See [`frame_sent`].
+    fn frame_sent(&self, header: &[u8]);
 }
 
 thread_local! {
@@ -115,5 +118,14 @@ pub(crate) fn current() -> Option<Arc<dyn Host>> {
 pub fn reached(branch: &'static str) {
     if let Some(host) = current() {
         host.reached(branch);
+    }
+}
+
+/// Shows a simulated host the header of a frame for another node, which its network sees only
+/// encrypted.
+#[inline]
+pub fn frame_sent(header: &[u8]) {
+    if let Some(host) = current() {
+        host.frame_sent(header);
     }
 }

@@ -54,17 +54,18 @@ def test_commands_of_the_manual_install_and_rotate_the_cookie(cluster_of):
     cluster = cluster_of({"leveret.tls_reload_interval": 50})
     first = cluster.nodes[0]
     names = {"/etc/leveret/cookie": cluster.cookie, "-o leveret -g leveret": f"-o {os.getuid()} -g {os.getgid()}"}
-    old, new = "a long secret, the same on each node", "the new secret"
+    new = "the second secret"
 
-    def follow(page, text):
-        run(first, adapted(shell_block(ROOT / "docs/operate" / page, text), names))
+    def follow(page, text, **more):
+        run(first, adapted(shell_block(ROOT / "docs/operate" / page, text), names | more))
 
     cluster.kill()
-    follow("clustering.md", old)
+    follow("clustering.md", "openssl rand")
+    old = cluster.cookie.read_text().strip()
     cluster.start()
-    assert accepts(first, old) and not accepts(first, new)
+    assert accepts(first, old) and not accepts(first, new) and "A cookie of" not in ctl(first, "doctor", code=None)
 
-    follow("cookie.md", new)
+    follow("cookie.md", "NEW_COOKIE", NEW_COOKIE=new)
     until(lambda: all(accepts(node, new) for node in cluster.nodes), "all nodes have the new cookie")
     assert accepts(first, old)
     assert len({ctl(node, "-q", "erlang_cookie_hash") for node in cluster.nodes}) == 1

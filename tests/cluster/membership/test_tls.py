@@ -1,6 +1,5 @@
 """Nodes that speak TLS to each other, each with a certificate."""
 
-import json
 import os
 import signal
 import socket
@@ -9,7 +8,7 @@ import ssl
 import pytest
 from harness.authority import Authority
 from harness.certificates import certify, expired, openssl, replace, version_1
-from harness.cluster import ctl, status
+from harness.cluster import ctl
 from harness.servers import have
 from harness.switches import missing_tool
 from test_nodes import MIRRORED, PERSISTENT, bodies, connect, until
@@ -80,31 +79,6 @@ def test_nodes_speak_tls_and_only_to_their_own(cluster_of, authority, tmp_path, 
     connection = connect(cluster.nodes[2])
     assert bodies(connection.channel(), name, 1) == [b"over TLS"]
     connection.close()
-
-
-def test_tls_is_turned_on_and_off_by_a_restart_of_all_nodes(cluster_of, authority):
-    """The procedure of docs/operate/tls-nodes.md."""
-    cluster, queues = cluster_of({}), {"durable": True, "transient": False}
-    files = settings(authority)
-    for has_tls in (True, False):
-        with connect(cluster.nodes[0]) as connection:
-            channel = connection.channel()
-            channel.confirm_delivery()
-            for queue, durable in queues.items():
-                channel.queue_declare(queue, durable=durable)
-                channel.basic_publish("", queue, b"kept", mandatory=True)
-        for node in cluster.nodes:
-            ctl(node, "stop")
-            assert node.wait() == 0
-            node.settings = {key: value for key, value in (node.settings | files).items() if has_tls or key not in files}
-        cluster.start()
-        until(lambda: len(status(cluster.nodes[0])["running_nodes"]) == 3, "all nodes run")
-        assert json.loads(ctl(cluster.nodes[0], "status", "--formatter", "json"))["inter_node_tls"] is has_tls
-        if has_tls:
-            assert all(hears(node, authority.trust(authority.server())) for node in cluster.nodes)
-    with connect(cluster.nodes[2]) as connection:
-        for queue in queues:
-            assert bodies(connection.channel(), queue, 2) == [b"kept"] * 2
 
 
 def test_node_completes_its_chain_for_a_peer_that_has_only_the_root(cluster_of, authority, tmp_path):

@@ -116,6 +116,12 @@ impl Host for SimHost {
         meter::uncounted(|| trace::reached(&format!("branch: {branch}")));
     }
 
+    fn frame_sent(&self, header: &[u8]) {
+        meter::count_frame();
+        // The header has the checksum of the frame's body.
+        meter::uncounted(|| trace::digest_bytes(header));
+    }
+
     fn network(&self) -> &dyn Network {
         &network::Sockets
     }

@@ -50,7 +50,7 @@ pub use base::alarms::{Alarms, Limits};
 pub use base::blocking_wait::NoMajority;
 pub use base::clock::{QueueTime, wall_ms};
 pub use base::cluster_config::listener::inter_node_address;
-pub use base::cluster_config::{SetupError, port_between_nodes};
+pub use base::cluster_config::{SetupError, cookie_weakness, port_between_nodes};
 pub use base::readiness::Readiness;
 pub use base::resources::allocator::{Allocator, release_thread_pages};
 pub use base::resources::incoming::Reservation;

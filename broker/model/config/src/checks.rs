@@ -86,6 +86,12 @@ fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
             );
         }
     }
+    if !config.cluster.encrypts && config.cluster.tls.cert_file.is_some() {
+        problem(
+            "cluster.encryption",
+            "`cluster.encryption = false` contradicts the certificate in `cluster.ssl_options`",
+        );
+    }
     let mut unusable = Vec::from_iter(config.cluster.tls.limits.problem());
     unusable.extend(tls.limits.problem().filter(|_| has_listener));
     for (name, http) in [

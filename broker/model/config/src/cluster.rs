@@ -21,7 +21,9 @@ settings! {
         pub cookie_file: Option<PathBuf>,
         /// A further cookie that the node accepts during a rotation.
         pub second_cookie: Option<String>,
-        /// TLS between nodes; none of it, or all.
+        /// Traffic between nodes is encrypted. Without this, it is plain if the peer agrees.
+        pub encrypts: bool = true,
+        /// The operator's certificates for TLS between nodes.
         pub tls: ClusterTls,
         /// Queue groups per durability class in a cluster that this node bootstraps.
         pub queue_groups: u8 = 8,
@@ -62,6 +64,8 @@ settings! {
         pub checks_hostname: bool = true,
         /// The certificate of a connecting peer must permit client authentication.
         pub checks_purpose: bool = true,
+        /// A peer must have a certificate too.
+        pub requires_certificate: bool = true,
     }
 
     /// Where replicas go, and when they move.

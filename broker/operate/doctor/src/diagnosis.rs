@@ -51,6 +51,8 @@ pub enum Kind {
     SlowDisk,
     /// `guest` can log in from other hosts.
     GuestExposed,
+    /// A cookie is short or well known.
+    WeakCookie,
     /// A certificate has expired, expires soon or is unreadable.
     Certificate,
     /// Memory, disk space or file descriptors are close to their limit.

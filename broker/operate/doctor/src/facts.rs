@@ -290,6 +290,17 @@ pub struct Probe {
     pub file_problems: Vec<String>,
     /// The size of a segment, while the journal lacks the space for one or is on its reserve.
     pub starved_of_bytes: Option<u64>,
+    /// Why one of the node's cookies can be guessed.
+    pub weak_cookie: Option<WeakCookie>,
+}
+
+/// Why a cookie can be guessed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WeakCookie {
+    /// It is published, or repeats a few characters.
+    WellKnown,
+    /// It has fewer than 20 bytes.
+    Short,
 }
 
 /// A queue.

@@ -618,6 +618,12 @@ fn exposed_guest_is_serious_with_the_default_password() {
         facts.guest = guest;
     };
     let parts = ["[::]:5672", "delete_user guest"];
+    one(Kind::WeakCookie, Serious, &["is well known"], |facts| {
+        probe(facts).weak_cookie = Some(crate::facts::WeakCookie::WellKnown);
+    });
+    one(Kind::WeakCookie, Warning, &["fewer than 20"], |facts| {
+        probe(facts).weak_cookie = Some(crate::facts::WeakCookie::Short);
+    });
     one(Kind::GuestExposed, Serious, &parts, |f| {
         expose(f, Some(Guest::DefaultPassword))
     });

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use leveret_bytes::DataFeature;
 use leveret_config::{Limit, LogLevel};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_ctl::thresholds::{self, Threshold};
@@ -285,13 +286,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
         "Connection count: {connections}\nQueue count: {queues}\nVirtual host count: {vhosts}\n"
     );
     section(&mut text, "Totals", &body);
-    // A node with this certificate neither makes nor accepts plain connections to its peers.
-    let inter_node_tls = node.config().cluster.tls.cert_file.is_some();
-    let state = if inter_node_tls {
-        "enabled"
-    } else {
-        "disabled"
-    };
+    let (inter_node_tls, state) = inter_node_tls(node);
     section(&mut text, "Links Between Nodes", &format!("TLS: {state}\n"));
     let listeners = listeners(node);
     section(&mut text, "Listeners", &listener_lines(&listeners));
@@ -344,6 +339,26 @@ pub fn status(node: &Node, request: &Request) -> Result {
     value["inter_node_tls"] = json!(inter_node_tls);
     value["memory"]["total"]["allocated"] = json!(memory.anonymous_bytes);
     Ok(Output::Report { text, value }.into())
+}
+
+/// Whether this node refuses every plain connection to a peer, and its state in words.
+fn inter_node_tls(node: &Node) -> (bool, &'static str) {
+    let cluster = &node.config().cluster;
+    let has_certificate = cluster.tls.cert_file.is_some();
+    if has_certificate && cluster.tls.requires_certificate {
+        (true, "enabled, with certificates")
+    } else if has_certificate {
+        (true, "enabled, with optional certificates")
+    } else if !cluster.encrypts {
+        (false, "disabled")
+    } else if DataFeature::EncryptedPeers.is_in(node.store().data_version()) {
+        (true, "enabled, with generated keys")
+    } else {
+        (
+            false,
+            "not required until the upgrade is finalized; only release 0.6.0 talks plain",
+        )
+    }
 }
 
 /// Formats listeners for `status` and `listeners`, one per line.

@@ -8,7 +8,6 @@ use std::cell::{Cell, OnceCell};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use leveret_cluster::wire::frame;
 use serde::Serialize;
 
 use crate::world::NodeId;
@@ -146,14 +145,8 @@ pub(crate) fn count_system_call() {
     }
 }
 
-/// Counts the frames of a write between two machines. A steady network never cuts a write short.
-pub(crate) fn count_frames((from, to): (usize, usize), mut written: &[u8]) {
-    let nodes = METERED.get();
-    while nodes.contains(&from)
-        && nodes.contains(&to)
-        && let Ok(Some((_, length))) = frame::decode(written)
-    {
+pub(crate) fn count_frame() {
+    if RUNNING_SINCE.get().is_some() {
         add(|work| work.peer_frames += 1);
-        written = &written[length..];
     }
 }

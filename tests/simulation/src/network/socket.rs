@@ -18,6 +18,7 @@ use crate::trace;
 
 /// A connect sends this many SYN segments, a second apart.
 const CONNECT_ATTEMPTS: u32 = 120;
+const INTER_NODE_PORT: u16 = 25672;
 const FIRST_EPHEMERAL_PORT: usize = 32768;
 /// The running time in which a process cleans up after it has closed a socket.
 const CLEANUP_MS: u64 = 300;
@@ -284,8 +285,13 @@ impl AsyncWrite for Stream {
                 bytes.extend_from_slice(&buf[..buf.len().min(len - bytes.len())]);
             }
             end.unread_bytes += len;
-            trace::digest_bytes(&bytes);
-            meter::count_frames(network.route(self.0), &bytes);
+            let ports = [self.0, self.0 ^ 1].map(|end| network.ends[end].address.port());
+            if ports.contains(&INTER_NODE_PORT) {
+                // The keys of TLS do not follow the seed. The host digests the frames instead.
+                trace::digest(len as u64);
+            } else {
+                trace::digest_bytes(&bytes);
+            }
             network.send(self.0, Segment::Data(bytes.into()));
             Poll::Ready(Ok(len))
         })

@@ -60,10 +60,16 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Leveret's own: a further cookie that the node accepts, and tries on a peer that refuses the first. It serves to [rotate the cookie](../operate/cookie.md#rotate-the-cookie).",
     ),
     KeySpec::used(
+        "cluster.encryption",
+        "true",
+        Kind::Flag(|c, on| c.cluster.encrypts = on),
+        "Leveret's own: [encrypts](../operate/tls-nodes.md) the traffic between nodes. A connection is plain only if both of its nodes have `false`.",
+    ),
+    KeySpec::used(
         "cluster.ssl_options.cacertfile",
         "",
         Kind::Existing(|c, path| c.cluster.tls.ca_file = Some(path)),
-        "Leveret's own: PEM file of the authorities that the other nodes' certificates are checked against. With this and `certfile`, nodes speak TLS to each other, each with a certificate; all of them, or none. The files are read again when they changed (`leveret.tls_reload_interval`), and on SIGHUP.",
+        "Leveret's own: PEM file of the authorities that the other nodes' certificates are checked against. With this and `certfile`, a peer needs a certificate besides the cookie. The files are read again when they changed (`leveret.tls_reload_interval`), and on SIGHUP.",
     ),
     KeySpec::used(
         "cluster.ssl_options.certfile",
@@ -126,6 +132,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "true",
         Kind::Flag(|c, on| c.cluster.tls.checks_purpose = on),
         "Leveret's own: a connecting node's certificate must permit client authentication. With `false`, one for servers is accepted too.",
+    ),
+    KeySpec::used(
+        "cluster.ssl_options.require_certificate",
+        "true",
+        Kind::Flag(|c, on| c.cluster.tls.requires_certificate = on),
+        "Leveret's own: with `false`, a node with a certificate also connects to nodes that have only the cookie, [during a change](../operate/tls-nodes.md#change-to-certificates-and-back).",
     ),
     KeySpec::used(
         "cluster.queue_groups",

@@ -5,6 +5,7 @@ mod arguments;
 mod calls;
 mod clients;
 mod consumers;
+mod cookie;
 mod damage;
 mod dead_letters;
 mod federation;
@@ -30,6 +31,7 @@ pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
     if scope.nodes {
         nodes::check(facts, &mut findings);
         moves::check(facts, &mut findings);
+        cookie::check(facts, &mut findings);
     }
     damage::check(facts, scope, &mut findings);
     federation::check(facts, scope, &mut findings);

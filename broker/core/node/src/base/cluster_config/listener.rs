@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peers;
+use leveret_cluster::version;
+use leveret_cluster::wire::encryption::Encryption;
 use leveret_cluster::wire::tls::{Tls, TlsPolicy};
 use leveret_config::{Config, ListenAddr, ListenHost, TcpOptions};
+use leveret_storage::disk::HostDisk;
 use leveret_tls::{CrlCheck, Files};
 
 use crate::default_name;
@@ -33,6 +36,10 @@ pub(crate) async fn listen_for_nodes(
     peers: &Peers,
     port: u16,
 ) -> Result<Vec<SocketAddr>, String> {
+    // The data version decides whether a plain peer is refused. The start reports a damaged file.
+    if let Ok(version) = version::read(&HostDisk, &config.node.data_dir) {
+        peers.set_data_version(version);
+    }
     let address = listen_address(config, port);
     // The configured buffer sizes apply to client connections only.
     let options = TcpOptions {
@@ -49,11 +56,13 @@ pub(crate) async fn listen_for_nodes(
     Ok(bound)
 }
 
-/// Loads the inter-node TLS configuration, if any, and has its files watched.
-pub(crate) fn inter_node_tls(config: &Config) -> Result<Option<Arc<Tls>>, String> {
-    Ok(load_inter_node_tls(config)?
-        .inspect(Tls::watch)
-        .map(Arc::new))
+/// The configured protection of connections between nodes. Has the certificates watched.
+pub(crate) fn encryption(config: &Config) -> Result<Encryption, String> {
+    Ok(match load_inter_node_tls(config)?.inspect(Tls::watch) {
+        Some(tls) => Encryption::Certificates(Arc::new(tls)),
+        None if config.cluster.encrypts => Encryption::Generated,
+        None => Encryption::Off,
+    })
 }
 
 /// Reads the inter-node certificates, if any are configured.
@@ -89,5 +98,6 @@ fn policy(config: &Config) -> TlsPolicy {
     policy.depth = tls.limits.depth.and_then(|depth| depth.try_into().ok());
     policy.skips_hostname = !tls.checks_hostname;
     policy.skips_purpose = !tls.checks_purpose;
+    policy.admits_generated_keys = !tls.requires_certificate;
     policy
 }

@@ -7,6 +7,7 @@ use leveret_cluster::peers::{Me, PeersConfig};
 use leveret_cluster::raft::group::GroupConfig;
 use leveret_cluster::timeouts::FailureTimeout;
 use leveret_cluster::wire::hello::Cookie;
+use leveret_cluster::wire::weak_cookie::Weakness;
 use leveret_config::Config;
 
 use crate::Base;
@@ -55,6 +56,11 @@ pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
     }
 }
 
+/// Why one of the configured cookies can be guessed. Blocks.
+pub fn cookie_weakness(config: &Config) -> Option<Weakness> {
+    load_cookie(config).ok()?.weakness()
+}
+
 /// This node's inter-node address. A node that is not among the `configured` ones derives it from
 /// its name.
 pub(crate) fn own_address(
@@ -97,6 +103,6 @@ pub(crate) fn listed_nodes(config: &Config) -> Result<Vec<NodeAddress>, BadName>
 /// The settings for connections to other nodes, with the configured cookie and TLS.
 pub(crate) fn peers_config(config: &Config, me: Me) -> Result<PeersConfig, SetupError> {
     let mut peers = PeersConfig::new(me, load_cookie(config).map_err(SetupError::Credentials)?);
-    peers.tls = listener::inter_node_tls(config).map_err(SetupError::Credentials)?;
+    peers.encryption = listener::encryption(config).map_err(SetupError::Credentials)?;
     Ok(peers)
 }

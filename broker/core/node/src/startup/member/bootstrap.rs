@@ -16,7 +16,7 @@ use super::first_pod::request_conversion;
 use super::host::ClusterHost;
 use crate::Node;
 use crate::base::Base;
-use crate::base::cluster_config::listener::{inter_node_tls, listen_for_nodes};
+use crate::base::cluster_config::listener::{encryption, listen_for_nodes};
 use crate::base::cluster_config::silence;
 use crate::recovery::peer_repair;
 use crate::replicas::groups::directory::{AddressSources, Directory};
@@ -103,7 +103,7 @@ impl Joining {
         let mut peers = PeersConfig::new(self.me(identity), cookie);
         let listen = config.cluster.listen.as_ref();
         peers.port = Some(listen.map_or(port, |address| address.port));
-        peers.tls = inter_node_tls(config)?;
+        peers.encryption = encryption(config)?;
         peers.timing = leveret_cluster::peers::Timing::of(silence(config));
         let peers = Peers::new(peers, handlers);
         let addresses = listen_for_nodes(config, &peers, port).await?;
