@@ -3,7 +3,7 @@
 //! ```text
 //! hello   length u16 of what follows | magic "LEVN" | version u16 | purpose u8 | zero u8 | cluster, 16 | node u64
 //!         | disk_id u64 | boot u64 | nonce, 32 | name
-//! nonce   tag "VERSIONS" | oldest version u16 | newest version u16 | prefers plain u8, from version 10 | random
+//! nonce   tag "VERSIONS" | oldest version u16 | newest version u16 | prefers plain u8 | random, 19
 //! proof   HMAC-SHA-256 of (role u8 | length u32, first hello | length u32, second hello) under the cookie
 //! bound   the same under the key HMAC-SHA-256 of the session's keying material; the dialler's has no second hello
 //! ```

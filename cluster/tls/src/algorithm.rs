@@ -224,7 +224,7 @@ pub(crate) fn key_name(key: &SubjectPublicKeyInfo<'_>) -> String {
 
 /// Fails for the first of the `certificates` in the file `path` whose key or signature cannot be
 /// verified. A CA that ends a path, as all do if they `are_trusted`, may be signed with SHA-1 or MD5.
-/// Any other signature of such a CA counts, because it shows how the CA's issuer signs.
+/// Another unsupported signature fails it, because the peers' certificates probably have that too.
 pub(crate) fn check(
     path: &Path,
     certificates: &[CertificateDer<'_>],
