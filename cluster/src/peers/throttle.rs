@@ -1,7 +1,7 @@
 //! Limits how fast one source can try cookies.
 //!
-//! This is a leaky bucket for each source. A proof waits for its turn before it is checked, because a
-//! guesser would not wait for a late refusal. A right proof gives its turn back.
+//! This is a leaky bucket for each source. A proof waits for its turn before it is checked, because
+//! a guesser would not wait for a late refusal. A right proof gives its turn back.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;

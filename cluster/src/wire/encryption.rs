@@ -1,7 +1,8 @@
 //! How a node protects its connections, and the TLS that needs no certificate from an operator.
 //!
-//! Without certificates, the acceptor presents a key that its process has generated, and the dialler
-//! accepts any key. The [handshake](super::handshake) then authenticates the session with the cookie.
+//! Without certificates, the acceptor presents a key that its process has generated, and the
+//! dialler accepts any key. The [handshake](super::handshake) then authenticates the session with
+//! the cookie.
 
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -154,7 +155,8 @@ static GENERATED_SERVER: LazyLock<Result<Arc<ServerConfig>, String>> = LazyLock:
     generated_server().map_err(|error| format!("cannot generate a TLS key: {error}"))
 });
 
-/// Ed25519 and a fixed serial number give each handshake the same length, which the simulation needs.
+/// Ed25519 and a fixed serial number give each handshake the same length, which the simulation
+/// needs.
 fn generated_server() -> Result<Arc<ServerConfig>, Box<dyn std::error::Error>> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
     let mut parameters = rcgen::CertificateParams::default();

@@ -10,9 +10,9 @@
 //! verdict   length u8 | reason, text; no reason: agreed
 //! ```
 //!
-//! A *bound* proof covers keying material of its TLS session. A relay in the middle has two sessions,
-//! so it cannot pass the proof on. The unbound form serves plain connections, and the mutual TLS of
-//! release 0.6.0.
+//! A *bound* proof covers keying material of its TLS session. A relay in the middle has two
+//! sessions, so it cannot pass the proof on. The unbound form serves plain connections, and the
+//! mutual TLS of release 0.6.0.
 //!
 //! A dialler that may have to talk plain starts with its hello, and the acceptor upgrades the
 //! connection if either side wants that. The unbound proofs cover both hellos, so a forged hello

@@ -5,7 +5,8 @@
 //!         | disk_id u64 | boot u64 | nonce, 32 | name
 //! nonce   tag "VERSIONS" | oldest version u16 | newest version u16 | prefers plain u8 | random, 19
 //! proof   HMAC-SHA-256 of (role u8 | length u32, first hello | length u32, second hello) under the cookie
-//! bound   the same under the key HMAC-SHA-256 of the session's keying material; the dialler's has no second hello
+//! bound   the same, under the cookie's HMAC of the session's keying material;
+//!         the dialler's proof has an empty second hello
 //! ```
 //!
 //! Integers are little-endian. The dialler's hello is the first. A proof covers the sender's role,

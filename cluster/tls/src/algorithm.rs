@@ -223,8 +223,9 @@ pub(crate) fn key_name(key: &SubjectPublicKeyInfo<'_>) -> String {
 }
 
 /// Fails for the first of the `certificates` in the file `path` whose key or signature cannot be
-/// verified. A CA that ends a path, as all do if they `are_trusted`, may be signed with SHA-1 or MD5.
-/// Another unsupported signature fails it, because the peers' certificates probably have that too.
+/// verified. A CA that ends a path, as all do if they `are_trusted`, may be signed with SHA-1 or
+/// MD5. Another unsupported signature fails it, because the peers' certificates probably have that
+/// too.
 pub(crate) fn check(
     path: &Path,
     certificates: &[CertificateDer<'_>],

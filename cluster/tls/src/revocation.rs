@@ -125,8 +125,9 @@ impl List {
         ca.subject().as_raw() == self.issuer && self.signed.is_by(ca)
     }
 
-    /// Whether the list applies to `certificate`, which is so if one key has signed both. A CA often
-    /// keeps its name when it gets a new key. `presented` is a peer's certificate of the list's key.
+    /// Whether the list applies to `certificate`, which is so if one key has signed both. A CA
+    /// often keeps its name when it gets a new key. `presented` is a peer's certificate of the
+    /// list's key.
     pub(crate) fn applies_to(
         &self,
         certificate: &[u8],

@@ -150,7 +150,8 @@ features! {
         LostDeliveries = 10,
         /// A standalone node saves its transient messages at a stop, in case it grows next.
         SavedTransients = 10,
-        /// Connections between nodes are encrypted without certificates, and a plain peer is refused.
+        /// Connections between nodes are encrypted without certificates, and a plain peer is
+        /// refused.
         EncryptedPeers = 10,
     }
 }
