@@ -9,7 +9,7 @@ use std::sync::Arc;
 use leveret_queue::transaction::{
     Failure, Fences, OutboxItem, OutboxPosition, Record, TransactionId,
 };
-use leveret_queue::{EntryBuilder, QueueId, Replica};
+use leveret_queue::{EntryBuilder, QueueId, Replica, Settle};
 
 use super::ReplicatedGroup;
 use super::outbox::Outbox;
@@ -159,7 +159,14 @@ impl ReplicatedGroup {
                 if transactions.is_busy(outgoing.as_ref(), is_delayed, now_ms, records) {
                     return Err(Failure::Busy);
                 }
-                let held = self.prepare(leading, session, (id, self.id), entry, settles, now_ms)?;
+                // Acks show nothing before their entry commits, so they need no hold. A reject
+                // would send a dead letter or a delivery at once.
+                let is_plain = (settles.iter()).all(|settle| leading.is_valid_ack(session, settle));
+                let (acks, others) = settles.split_at(if is_plain { settles.len() } else { 0 });
+                let held = self.prepare(leading, session, (id, self.id), entry, others, now_ms)?;
+                for ack in acks {
+                    leading.settle(session, ack, now_ms, &self.store);
+                }
                 for queue in &held {
                     leading.machine.commit_hold(*queue, id);
                 }
@@ -279,6 +286,15 @@ impl ReplicatedGroup {
 }
 
 impl LeaderState {
+    /// Whether these are acks of deliveries that their consumer still has.
+    fn is_valid_ack(&self, session: SessionId, settle: &Settlement) -> bool {
+        let holder = (settle.consumer).and_then(|key| self.consumer(session, key));
+        settle.how == Settle::Ack
+            && holder.is_some_and(|(_, slot)| {
+                self.machine.has_unacked(settle.queue, slot, &settle.ranges)
+            })
+    }
+
     fn log_holds(&self, id: TransactionId, queues: &[QueueId], records: &mut Vec<u8>) {
         for &queue in queues {
             if let Some(settles) = self.machine.held_settles(queue, id) {

@@ -99,9 +99,19 @@ impl Queue {
         share.slot = slot;
         share.is_keeper = true;
     }
+
+    fn has_unacked(&self, slot: ConsumerSlot, ranges: &[SettledRange]) -> bool {
+        let consumer = self.consumers.peek(slot);
+        consumer.is_some_and(|consumer| ranges.iter().all(|range| consumer.has_all(range)))
+    }
 }
 
 impl Machine {
+    /// Whether a consumer has all these deliveries.
+    pub fn has_unacked(&self, queue: QueueId, slot: ConsumerSlot, ranges: &[SettledRange]) -> bool {
+        (self.queues.get(&queue)).is_some_and(|queue| queue.has_unacked(slot, ranges))
+    }
+
     /// Adds messages to a transaction's hold in a queue. `slot` is their consumer, or `None` if that
     /// has not reattached. Returns `false` if the consumer has lost any of them; the caller must
     /// then call [`Machine::abort_hold`].
@@ -118,8 +128,7 @@ impl Machine {
             let Some(slot) = slot else {
                 return queue.keep_ready(how, ranges, ctx);
             };
-            let is_complete = (queue.consumers.peek(slot))
-                .is_some_and(|consumer| ranges.iter().all(|range| consumer.has_all(range)));
+            let is_complete = queue.has_unacked(slot, ranges);
             let share = Share {
                 slot,
                 is_keeper: false,

@@ -164,6 +164,7 @@ fn node_queries_have_the_bytes_of_release_0_4_0() {
         NodeQuery::QueueAccount(256, 7),
         NodeQuery::AuditList(Default::default()),
         NodeQuery::AuditCopy(Vec::new()),
+        NodeQuery::WaitingParts,
     ];
     for sample in samples {
         let released = match sample {
@@ -177,6 +178,8 @@ fn node_queries_have_the_bytes_of_release_0_4_0() {
                 r#"{"AuditList":{"user":null,"vhost":null,"search":null,"limit":null}}"#
             }
             NodeQuery::AuditCopy(..) => r#"{"AuditCopy":[]}"#,
+            // Version 10 adds this query.
+            NodeQuery::WaitingParts => r#""WaitingParts""#,
         };
         assert_eq!(serde_json::to_string(&sample).unwrap(), released);
         let decoded: NodeQuery = serde_json::from_str(released).unwrap();
