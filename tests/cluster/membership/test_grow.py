@@ -155,6 +155,16 @@ def test_messages_keep_their_deadlines(trio):
     assert [body for body, _, _ in drain(channel, "by-message")] == [b"stays"]
 
 
+def test_queue_gets_the_target_group_size_of_its_policy(trio):
+    one, two, _ = trio.nodes
+    start(one, two)
+    connect(one).channel().queue_declare("raised", durable=True, arguments={"x-queue-type": "quorum", "x-quorum-initial-group-size": 1})
+    ctl(one, "set_operator_policy", "raised", "^raised$", '{"target-group-size": 3}')
+    ctl(two, "join_cluster", address(trio))
+    wait_for_voters(one, 2)
+    assert "fewer replicas" not in ctl(one, "check_mirrors", code=None)
+
+
 def test_listed_nodes_form_a_cluster_from_the_only_one_with_data(trio):
     one, two, three = trio.nodes
     # The node with the data is not the first by name. One other has run before, and one has not.

@@ -1,6 +1,8 @@
 //! Keeps what a declare fixes for good, such as the replica class and the priorities, when a
 //! restore declares the queue again and when a standalone node becomes a cluster.
 
+use std::sync::Arc;
+
 use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
@@ -51,9 +53,10 @@ impl Topology {
     /// replicas of a standalone node's queue are those that it asks for.
     pub fn given_to(&self, queue: &QueueInfo) -> Option<Given> {
         let requested = |request| self.class_for(Some(request));
-        let class = match self.nodes.is_empty() {
-            true => queue.requested_replicas().map(requested),
-            false => Some(self.placed_group(queue.group).map(|g| g.class.clone())),
+        let class = if self.nodes.is_empty() {
+            self.policy_request(queue).map(requested)
+        } else {
+            Some(self.placed_group(queue.group).map(|g| g.class.clone()))
         };
         let given = Given {
             replicas: class.map(|class| class.map_or(Replicas::All, Replicas::Class)),
@@ -96,14 +99,15 @@ impl Topology {
         if !self.nodes.is_empty() {
             return Vec::new();
         }
+        let with_request = |queue: &Arc<QueueInfo>| (Arc::clone(queue), self.policy_request(queue));
+        let mut queues = Vec::from_iter(self.queues().map(with_request));
+        queues.sort_unstable_by_key(|(queue, _)| queue.id);
         // The node is listed only for the choice. It announces itself when it starts as a member.
         let member = unseen(node, &"".into(), NodeState::Member);
         self.nodes.insert(node, NodeInfo { up: true, ..member });
         self.table.nodes.entry(node).or_default().default_replicas = default_replicas;
-        let mut queues: Vec<_> = self.queues().cloned().collect();
-        queues.sort_unstable_by_key(|queue| queue.id);
-        let placed = queues.iter().filter_map(|queue| {
-            let class = self.class_for(queue.requested_replicas())?;
+        let placed = queues.into_iter().filter_map(|(queue, request)| {
+            let class = self.class_for(request)?;
             let group = self.choose_placed_group(index, class, queue.durable, queue.group)?;
             self.table.count_queue(group, 1);
             Some((queue.id.0, group))

@@ -129,7 +129,9 @@ impl Topology {
         let both =
             [false, true].map(|is_operator| policies.unmerged(TARGET_GROUP_SIZE, is_operator));
         let sizes = both.into_iter().filter_map(|size| size?.as_u64());
-        match (request, sizes.max().filter(|_| self.has_moves())) {
+        // A standalone node's queues take the size along into a cluster.
+        let applies = self.nodes.is_empty() || self.has_moves();
+        match (request, sizes.max().filter(|_| applies)) {
             (None, size) => size.map(ReplicaRequest::Count),
             (Some(ReplicaRequest::Count(count)), Some(size)) => {
                 Some(ReplicaRequest::Count(count.max(size)))
