@@ -9,6 +9,7 @@ import subprocess
 
 import pytest
 from filled import body, content, fill, find, flip, segments
+from harness.federation import until
 from harness.servers import StartFailed
 
 pytestmark = pytest.mark.leveret_only
@@ -104,8 +105,7 @@ def test_torn_tail_is_cut_and_logged(launch):
     flip(path, last)
     server.start()
     # The line names the file, and the place in it from which on nothing was kept: where the record began.
-    cut = re.search(r"WARN.*torn end of the journal was cut.*file=(\S+) offset=(\d+)", server.log())
-    assert cut, server.log()
+    cut = until(lambda: re.search(r"WARN.*torn end of the journal was cut.*file=(\S+) offset=(\d+)", server.log()), "the log has the cut")
     assert cut[1].strip('"') == str(path)
     offset = int(cut[2])
     assert offset % 8 == 0 and offset < data.rindex(b"needle 0 ") < last < offset + 2048, (offset, last)
