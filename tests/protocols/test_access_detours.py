@@ -118,9 +118,23 @@ def test_delayed_exchange_forwards_only_allowed_keys(t):
     channel = confirming(t)
     channel.exchange_declare("own", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     channel.exchange_bind("amq.topic", "own")
-    for key in "ba":
-        publish(channel, "own", key, **{"x-delay": 1})
+    publish(t.admin, "own", "b", **{"x-delay": 1})
+    publish(channel, "own", "a", **{"x-delay": 1})
     until(lambda: count(t), "the later message is due")
+    assert count(t, "secret") == 0
+
+
+def test_delay_and_dead_letter_do_not_pass_an_exchange_of_the_administrator(t):
+    bound(t.admin)
+    t.admin.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    t.admin.exchange_bind("own", "later")
+    with pytest.raises(Denied, match="topic 'b' in exchange 'amq.topic'"):
+        publish(confirming(t), "later", "b", **{"x-delay": 1})
+    publish(channel := confirming(t), "later", "a", **{"x-delay": 1})
+    until(lambda: count(t), "the allowed message is due")
+    channel.queue_declare("b", durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "own"})
+    publish(channel, "", "b")
+    until(lambda: f"vhost={t.vhost}" in stuck_lines(t).replace('"', ""), "the letter is stuck")
     assert count(t, "secret") == 0
 
 

@@ -67,10 +67,12 @@ impl AccessConfig {
         if given.guest_confinement {
             return;
         }
-        if !given.credentials {
+        if !given.user && !given.password {
             self.default_user = GENERATED_USER.into();
-            self.generates_password = true;
-        } else if self.default_user == GUEST {
+        }
+        if self.default_user != GUEST {
+            self.generates_password = !given.password;
+        } else {
             self.loopback_users.retain(|user| user != GUEST);
             // An existing node ignores `default_pass`, so its `guest` may still have the default.
             self.confines_default_password = self.default_pass != DEFAULT_PASSWORD;
@@ -81,8 +83,10 @@ impl AccessConfig {
 /// Which of the settings about the default user are given.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct GivenAccess {
-    /// `default_user` or `default_pass`.
-    pub(crate) credentials: bool,
+    /// `default_user`.
+    pub(crate) user: bool,
+    /// `default_pass`.
+    pub(crate) password: bool,
     /// `loopback_users.guest` or `loopback_users = none`.
     pub(crate) guest_confinement: bool,
 }

@@ -267,7 +267,11 @@ fn remote_default_user_opens_the_default_password_only_by_name() {
     for (lines, expected) in [
         ("", ("admin", true, true, true)),
         ("loopback_users.other = false", ("admin", true, true, true)),
-        ("default_user = app", ("app", false, true, true)),
+        ("default_user = app", ("app", true, true, true)),
+        (
+            "default_user = app\ndefault_pass = secret",
+            ("app", false, true, true),
+        ),
         ("default_pass = secret", ("guest", false, true, false)),
         (
             "default_user = guest\ndefault_pass = guest",

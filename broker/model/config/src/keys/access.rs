@@ -70,7 +70,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "default_user",
         "guest",
         Kind::Text(|c, text| {
-            c.given_access.credentials = true;
+            c.given_access.user = true;
             c.access.default_user = text;
         }),
         "The user that is made on an empty node.",
@@ -79,7 +79,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "default_pass",
         "guest",
         Kind::Text(|c, text| {
-            c.given_access.credentials = true;
+            c.given_access.password = true;
             c.access.default_pass = text;
         }),
         "That user's password. `$(<file)` reads it from a file.",

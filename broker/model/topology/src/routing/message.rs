@@ -83,6 +83,11 @@ impl<'a> Message<'a> {
         *self.is_delayed.get_or_init(is_delayed)
     }
 
+    /// Has the message count as due.
+    pub(super) fn end_delay(&mut self) {
+        self.is_delayed = false.into();
+    }
+
     pub(super) fn is_kept_in_history(&self) -> bool {
         let is_kept = || crate::history::keeps(self.publication.attributes);
         *self.is_kept_in_history.get_or_init(is_kept)

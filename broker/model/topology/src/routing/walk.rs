@@ -76,7 +76,7 @@ pub struct Routing<'a> {
     pub refusal: Option<Refusal>,
     /// The publisher. Its topic permissions apply to the exchanges behind the first.
     pub sender: Option<Actor<'a>>,
-    /// The user whose queue dead-letters the message. Its topic permissions apply to the first
+    /// The user whose queue dead-letters the message. Its topic permissions apply to every
     /// exchange.
     pub author: Option<&'a str>,
     /// The work of permission checks that the budget has not been charged for yet.
@@ -208,6 +208,27 @@ impl<'a> Routing<'a> {
         })
     }
 
+    /// The sender's refusal on the route that a delayed message would take from `exchange` now. A
+    /// message that falls due has no sender.
+    fn refusal_when_due(
+        &mut self,
+        topology: &Topology,
+        exchange: &str,
+    ) -> Result<Option<Refusal>, Interruption> {
+        let mut due = Routing::new(self.vhost, exchange, self.message.publication);
+        due.sender = self.sender;
+        due.message.end_delay();
+        let mut budget = Budget::default();
+        while let Err(interruption) = due.resume(topology, &mut budget) {
+            if interruption == Interruption::OverBudget {
+                return Err(interruption);
+            }
+            budget.next_slice();
+        }
+        self.check_steps += budget.used();
+        Ok(due.refusal)
+    }
+
     fn visit(
         &mut self,
         topology: &Topology,
@@ -220,6 +241,17 @@ impl<'a> Routing<'a> {
         let declarer = declarer.map(|user| Actor::named(user, None));
         let may_be_limited = !vhost.topic_permissions.is_empty()
             || self.sender.is_some_and(|sender| sender.external.is_some());
+        if may_be_limited
+            && self.sender.is_some()
+            && exchange.delay_queue.is_some()
+            && self.message.is_delayed()
+            && let Some(refusal) = self.refusal_when_due(topology, &exchange.info.name)?
+        {
+            self.is_stable = false;
+            self.refusal.get_or_insert(refusal);
+            return Ok(());
+        }
+        let author = self.author.map(|user| Actor::named(user, None));
         // A table reports a target once for each key and binding.
         let mut verdicts = FxHashMap::default();
         let mut found = |target| {
@@ -235,7 +267,8 @@ impl<'a> Routing<'a> {
                         self.refusal.get_or_insert(refusal);
                         return false;
                     }
-                    declarer.and_then(refusal_of).is_none()
+                    let mut others = declarer.into_iter().chain(author);
+                    others.find_map(refusal_of).is_none()
                 });
                 if !is_allowed {
                     return;
