@@ -91,7 +91,7 @@ impl Definitions {
         let configured = self
             .default_content_with(&access.default_pass)
             .unwrap_or_default();
-        let password = Some(access.default_pass.as_str()).filter(|_| !access.generates_password);
+        let password = (!access.generates_password).then_some(access.default_pass.as_str());
         let topology = self.base.topology();
         is_built_in(&topology) || is_made_by(&topology, &access.default_user, password, &configured)
     }
