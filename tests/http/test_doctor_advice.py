@@ -507,6 +507,22 @@ def test_missing_nodes(make):
     cure(first, "not_started", by_hand=cluster.start)
 
 
+def test_transaction_that_waits_for_a_queue(make):
+    cluster = make().start()
+    first, _, third = cluster.nodes
+    ctl(first, "set_policy", "alone", "^alone$", json.dumps({"ha-mode": "nodes", "ha-params": [name_of(third)]}))
+    client = connect(first)
+    worker = client.wire.channel()
+    worker.call("tx.select")
+    for queue in ("alone", "everywhere"):
+        client.declare(queue, durable=True)
+        worker.publish("", queue, b"x")
+    third.kill()
+    worker.send("tx.commit")
+    cure(first, "transactions_waiting", "'alone'", by_hand=third.start)
+    worker.expect("tx.commit-ok")
+
+
 def test_start_command_is_that_of_the_nodes_supervisor(make):
     cluster = make()
     first, _, third = cluster.start().nodes

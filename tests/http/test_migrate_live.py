@@ -124,9 +124,10 @@ def test_new_fanout_queues_and_streams_get_each_message_once(pair):
 
 def test_queue_that_refuses_the_bridge_does_not_stop_others(pair):
     old, new, bridge = pair
-    servers = [Consumer(new, queue) for queue in ("denied", "work")]
-    old.api.put("/permissions/%2F/guest", {"configure": ".*", "write": ".*", "read": "work"})
+    # The start copies the permissions, which would end the destination's consumer.
     bridge.start()
+    old.api.put("/permissions/%2F/guest", {"configure": ".*", "write": ".*", "read": "work"})
+    servers = [Consumer(new, queue) for queue in ("denied", "work")]
     bridge.expect("ACCESS_REFUSED")
     publish(old, "", "work", [1])
     servers[1].wait_for([1])
