@@ -468,7 +468,7 @@ impl Consumer<'_> {
             Err(error) if error.is(ReplyCode::PreconditionFailed) => {
                 let is_worker = self.queue.outlet == Some(Outlet::Worker);
                 let may_be_full = is_worker && self.cx.topology().queues[self.id + 1].may_refuse();
-                if !may_be_full && !self.queue.may(|it| it.timeout.is_some()) {
+                if !may_be_full && !self.queue.may(|rules| rules.timeout.is_some()) {
                     self.connection.failed(Closed::Lost(error.to_string()));
                 }
                 // A STOMP client cannot tell a refusal from the end of its connection.

@@ -304,7 +304,8 @@ impl Transfers {
         }
         let from_ms = cx.now();
         let result = connection.call(TxCommit {}).await.map(drop);
-        let is_refused = (result.as_ref()).is_err_and(|it| it.is(ReplyCode::PreconditionFailed));
+        let is_refused =
+            (result.as_ref()).is_err_and(|error| error.is(ReplyCode::PreconditionFailed));
         if is_refused {
             let opened_ms = cx.history().connections[id].opened_ms.min(from_ms);
             let is_calm = Faults::of(&cx.world).is_calm(opened_ms, cx.now());
@@ -316,7 +317,7 @@ impl Transfers {
         result
     }
 
-    /// Checks the queues against the attempts. Parts of transactions may still be on their way.
+    /// Checks the queues against the attempts. It retries while an outbox may still have parts.
     pub(super) async fn verify(&self, cx: &Context) {
         if !self.0.borrow().is_open || self.may_have_lost(cx) {
             return;
@@ -360,7 +361,9 @@ impl Books {
         })?;
         for (number, attempt) in self.attempts.iter().enumerate() {
             let has_result = results.contains(&number);
-            let agrees = attempt.is_committed.is_none_or(|it| it == has_result);
+            let agrees = attempt
+                .is_committed
+                .is_none_or(|answer| answer == has_result);
             judge(Check::CommitAnswer, agrees, &|| {
                 format!("{number}: {attempt:?}")
             })?;
