@@ -84,12 +84,9 @@ impl Watermark {
         self.updated.map(|at| IDLE.saturating_sub(at.age()))
     }
 
-    /// Makes the last update durable.
-    pub(super) fn sync(&mut self) -> io::Result<()> {
-        match self.updated.take() {
-            Some(_) => self.file.sync_data(),
-            None => Ok(()),
-        }
+    /// Returns the file if it was updated since the last call. The caller must sync it.
+    pub(super) fn take_unsynced(&mut self) -> Option<Arc<dyn DiskFile>> {
+        self.updated.take().map(|_| Arc::clone(&self.file))
     }
 }
 

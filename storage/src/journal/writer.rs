@@ -47,9 +47,13 @@ const BUFFER_KEPT_BYTES: usize = 1 << 20;
 const PAGER_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest sleep of a writer's thread, so that an idle one calls [`BEFORE_SLEEP`] too.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
-/// A sync of fewer bytes is too short to be worth the two wakeups of a background sync. Small
-/// segments lower it in proportion.
+/// On a fast disk, a sync of fewer bytes is too short to be worth the two wakeups of a background
+/// sync. Small segments lower it in proportion.
 const BACKGROUND_BYTES_MIN: u32 = 128 << 10;
+/// A sync that takes this long is slow, whatever its size. The two wakeups add little to it.
+const SLOW_SYNC: Duration = Duration::from_micros(500);
+/// The disk counts as slow until this many syncs in a row were fast.
+const FAST_SYNCS_MIN: u32 = 64;
 /// The unsynced bytes at which a background sync starts although none is due. This shortens the
 /// next sync that a confirm or a new segment waits for.
 const EARLY_SYNC_BYTES: u32 = 1 << 20;
@@ -87,6 +91,8 @@ pub(super) struct Writer {
     syncing: Option<(Location, Location)>,
     /// Whether long syncs run in the background.
     overlaps: bool,
+    /// The syncs since the last slow one.
+    fast_syncs: u32,
     watermark: Option<Watermark>,
     buffer: Vec<u8>,
     pieces: Vec<Piece>,
@@ -112,7 +118,10 @@ pub(super) fn run(writer: &WaitMutex<Writer>, shared: &Shared) {
             Work::Sleep(time) => {
                 let due_in = writer.watermark.as_ref().and_then(Watermark::sync_due_in);
                 if due_in == Some(Duration::ZERO) {
-                    writer.sync_watermark(shared);
+                    let file = writer.watermark.as_mut().and_then(Watermark::take_unsynced);
+                    // Callers do their small writes themselves meanwhile.
+                    drop(writer);
+                    sync_watermark(shared, file);
                     continue;
                 }
                 let time = time.into_iter().chain(due_in).min();
@@ -132,6 +141,13 @@ pub(super) fn run(writer: &WaitMutex<Writer>, shared: &Shared) {
                 }
             }
         }
+    }
+}
+
+/// Makes the watermark file durable. A failure poisons the journal.
+fn sync_watermark(shared: &Shared, file: Option<Arc<dyn DiskFile>>) {
+    if let Some(Err(error)) = file.map(|file| file.sync_data()) {
+        shared.fail("sync the watermark file in", &shared.config.dir, &error);
     }
 }
 
@@ -155,6 +171,7 @@ impl Writer {
             durable_units_end: end,
             syncing: None,
             overlaps: false,
+            fast_syncs: 0,
             watermark: None,
             buffer: Vec::new(),
             pieces: Vec::new(),
@@ -176,11 +193,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes the watermark file durable. A failure poisons the journal.
     fn sync_watermark(&mut self, shared: &Shared) {
-        if let Some(Err(error)) = self.watermark.as_mut().map(Watermark::sync) {
-            shared.fail("sync the watermark file in", &shared.config.dir, &error);
-        }
+        let file = self.watermark.as_mut().and_then(Watermark::take_unsynced);
+        sync_watermark(shared, file);
     }
 
     /// Writes a small pending batch on the calling thread, without waking the writer thread.
@@ -290,9 +305,12 @@ impl Writer {
             return Ok(());
         }
         let is_due = self.durable < sync_below || closing;
-        let background_bytes = match is_due {
-            true => BACKGROUND_BYTES_MIN.min(shared.config.segment_size_bytes / 512),
-            false => EARLY_SYNC_BYTES,
+        let background_bytes = if !is_due {
+            EARLY_SYNC_BYTES
+        } else if self.fast_syncs < FAST_SYNCS_MIN && self.durable < self.written {
+            0
+        } else {
+            BACKGROUND_BYTES_MIN.min(shared.config.segment_size_bytes / 512)
         };
         // A sync of this size takes the processor about as long as the copies before it.
         let large_bytes = EARLY_SYNC_BYTES.min(shared.config.segment_size_bytes / 64);
@@ -318,10 +336,19 @@ impl Writer {
     fn sync(&mut self, shared: &Shared) -> Result<(), Failed> {
         let start = leveret_host::now();
         self.file.sync_data().map_err(|e| Failed("sync", e))?;
-        shared.counters.synced(start.age());
+        self.count_sync(shared, start.age());
         // The kernel reports a failed write to only one of two concurrent syncs.
         self.collect_sync(shared, true)?;
         self.set_durable(self.written, self.units_end)
+    }
+
+    fn count_sync(&mut self, shared: &Shared, took: Duration) {
+        shared.counters.synced(took);
+        self.fast_syncs = if took < SLOW_SYNC {
+            self.fast_syncs.saturating_add(1)
+        } else {
+            0
+        };
     }
 
     /// Publishes the result of the background sync if it has ended, or with `blocks` once it ends.
@@ -330,9 +357,7 @@ impl Writer {
             && let Some(result) = shared.background_sync.take_result(blocks)
         {
             self.syncing = None;
-            shared
-                .counters
-                .synced(result.map_err(|e| Failed("sync", e))?);
+            self.count_sync(shared, result.map_err(|e| Failed("sync", e))?);
             if shared.tail.lock().failure().is_none() {
                 self.set_durable(end, units_end)?;
                 shared.publish(self.written, self.durable);

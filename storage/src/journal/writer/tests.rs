@@ -39,6 +39,7 @@ fn records_are_written_during_a_sync_and_need_the_next_one() {
         !journal.step(false),
         "the writer sleeps until the sync ends"
     );
+    journal.writer.lock().fast_syncs = FAST_SYNCS_MIN;
     journal.shared.background_sync.finish(Ok(Duration::ZERO));
     assert!(
         journal
@@ -51,6 +52,17 @@ fn records_are_written_during_a_sync_and_need_the_next_one() {
     assert_eq!(journal.writer.lock().durable_units_end(), first);
     journal.step(false);
     assert_eq!(journal.durable(), second);
+}
+
+#[test]
+fn small_sync_on_a_slow_disk_delays_no_write() {
+    let journal = syncing_journal();
+    journal.writer.lock().fast_syncs = FAST_SYNCS_MIN;
+    journal.shared.background_sync.finish(Ok(SLOW_SYNC));
+    let durable = journal.end();
+    write(&journal, 10, true);
+    let end = write(&journal, 10, false);
+    assert_eq!((journal.written(), journal.durable()), (end, durable));
 }
 
 #[test]
