@@ -20,8 +20,8 @@ use crate::raft::log_index::{LogIndex, TRUNCATE_ALL, encode_vote};
 use crate::raft::types::{Entry, LeaderId, LogId, Types, Vote};
 use crate::raft::{fetched, history, invariants};
 
-/// How often replication retries an entry that is being fetched before it returns to openraft,
-/// which may have to end it.
+/// How often replication retries an entry that is being fetched before its stream ends. openraft
+/// can then decide whether it still needs the entry.
 const FETCH_RETRIES: u32 = 10;
 
 /// openraft's handle of a group's log, and of its readers.
@@ -176,19 +176,25 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStorage<R> {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        for _ in 0..FETCH_RETRIES {
-            match self.log.entries(start, end, READ_BYTES_MAX) {
-                Err(error) if fetched::is_pending(&error) => {}
-                entries => {
-                    let entries = entries?;
-                    self.log.check(|| invariants::read(start, &entries))?;
-                    return Ok(entries);
+        // openraft forbids an empty result, and stops at an error. The read therefore waits until
+        // it has the entry or is dropped.
+        loop {
+            for _ in 0..FETCH_RETRIES {
+                match self.log.entries(start, end, READ_BYTES_MAX) {
+                    Err(error) if fetched::is_pending(&error) => {}
+                    entries => {
+                        let entries = entries?;
+                        self.log.check(|| invariants::read(start, &entries))?;
+                        return Ok(entries);
+                    }
                 }
+                R::sleep(fetched::RETRY_INTERVAL).await;
             }
-            R::sleep(fetched::RETRY_INTERVAL).await;
+            leveret_host::reached("replication waits long for an unreadable entry");
+            if let Some(keeper) = self.log.keeper.get() {
+                keeper.read_stalled();
+            }
         }
-        // openraft sends a heartbeat instead, and asks again.
-        Ok(Vec::new())
     }
 
     async fn get_key_log_ids(

@@ -66,6 +66,10 @@ pub(crate) trait Keeper: Send + Sync {
     /// The log has grown up to `last`.
     fn appended(&self, last: LogId);
 
+    /// A read for a follower has long waited for an entry that is being fetched, and should be
+    /// cancelled.
+    fn read_stalled(&self);
+
     /// Whether followers may still need entries that are applied here.
     fn has_followers(&self) -> bool;
 

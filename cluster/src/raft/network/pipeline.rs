@@ -1,7 +1,9 @@
 //! Pipelined appends to one member, with up to 64 requests in flight.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +27,7 @@ use super::client::Client;
 use super::commits::CommitPacer;
 use crate::ticks::on_even_tick;
 
-use super::quorum::GATHER;
+use super::quorum::{GATHER, Quorum};
 use super::window::{ByteWindow, Sent};
 use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
 
@@ -84,8 +86,8 @@ pub(super) struct Pipeline<'c, S> {
     gathers: Instant,
     /// The time to which a group with few entries extends that delay.
     round: Option<Instant>,
-    /// The other streams know that this one waits for the round.
-    awaits_round: bool,
+    /// The other streams know that this one delays its entries.
+    is_gathering: bool,
     /// When entries were last sent.
     appended: Instant,
     /// The member's matched log id in the last reply given to openraft.
@@ -124,7 +126,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             term: 0,
             gathers: Instant::now(),
             round: None,
-            awaits_round: false,
+            is_gathering: false,
             appended: Instant::now(),
             has: None,
             commits: CommitPacer::new(),
@@ -191,8 +193,9 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 quorum.is_spare(group, self.term, client.target)
             };
             let awaits_round = gathers && self.round.is_some();
-            if !std::mem::replace(&mut self.awaits_round, awaits_round) && awaits_round {
-                // The member that has replaced this one in the majority may be waiting too.
+            if !std::mem::replace(&mut self.is_gathering, gathers) && gathers {
+                // The member that has replaced this one in the majority may be waiting too. No
+                // entry would then commit until one of the two delays ends.
                 quorum.review_spares();
             }
             let is_current = |sent: LogId| quorum.ends_at(sent.index);
@@ -224,7 +227,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                         Err(error) => failed(error),
                     };
                 }
-                request = next_of(&mut self.input), if takes => match request {
+                request = next_of(&mut self.input, quorum), if takes => match request {
                     Some(request) => self.take(request),
                     None => self.input = None,
                 },
@@ -347,6 +350,16 @@ async fn until<T>(held: Option<&(T, Instant)>) {
     }
 }
 
-async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
-    input.as_mut()?.next().await
+async fn next_of<S: Stream + Unpin>(input: &mut Option<S>, quorum: &Quorum) -> Option<S::Item> {
+    let input = input.as_mut()?;
+    poll_fn(|cx| {
+        let stalled_reads = quorum.stalled_reads();
+        match input.poll_next_unpin(cx) {
+            // openraft cannot truncate or purge the log during a read. Dropping the input ends the
+            // read, and openraft opens another stream if it still needs the entry.
+            Poll::Pending if quorum.stalled_reads() != stalled_reads => Poll::Ready(None),
+            polled => polled,
+        }
+    })
+    .await
 }

@@ -59,6 +59,8 @@ pub(super) struct Quorum {
     /// The latest term that this member is known to have reached.
     term: AtomicU64,
     term_changed: Notify,
+    /// The calls of [`Keeper::read_stalled`].
+    stalled_reads: AtomicU64,
 }
 
 #[derive(Default)]
@@ -232,6 +234,11 @@ impl Quorum {
         self.grown.notified()
     }
 
+    /// A number that changes when a stream's read has long waited for an entry.
+    pub(super) fn stalled_reads(&self) -> u64 {
+        self.stalled_reads.load(Ordering::Relaxed)
+    }
+
     /// Whether the log is known to end at `index`.
     pub(super) fn ends_at(&self, index: u64) -> bool {
         index > 0 && self.last_index.load(Ordering::SeqCst) == index
@@ -273,6 +280,10 @@ impl Keeper for Quorum {
     fn appended(&self, last: LogId) {
         self.last_index.store(last.index, Ordering::SeqCst);
         self.grown.notify_waiters();
+    }
+
+    fn read_stalled(&self) {
+        self.stalled_reads.fetch_add(1, Ordering::Relaxed);
     }
 
     fn has_followers(&self) -> bool {
