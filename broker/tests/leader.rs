@@ -75,6 +75,10 @@ struct World {
 }
 
 impl GroupHost for World {
+    fn is_link_clear(&self, _: u64) -> bool {
+        true
+    }
+
     fn propose(&self, _: GroupId, _: u64, payload: Bytes) {
         self.proposed.lock().push(payload);
     }
@@ -490,7 +494,7 @@ fn settlement(queue: QueueId, how: Settle, number: u64, first: Seq, count: u32) 
         queue,
         consumer: Some(7),
         how,
-        ranges: vec![range],
+        ranges: [range].into(),
     }
 }
 
@@ -970,6 +974,10 @@ fn late_reattach_gets_no_delivery_before_its_settles_apply() {
 struct Line(Mutex<Vec<ToLeader>>);
 
 impl Transport for Line {
+    fn await_end_of_turn(&self, _: GroupId) -> bool {
+        false
+    }
+
     fn send(&self, _: Leader, _: GroupId, _: SessionId, up: ToLeader) {
         self.0.lock().push(up);
     }

@@ -270,6 +270,11 @@ impl FrameSender {
         self.0.state.lock().queue(lane).bytes
     }
 
+    /// Whether the queued frames need more than one write.
+    pub fn has_backlog(&self) -> bool {
+        self.waiting_bytes(Lane::Bulk) > BATCH_BYTES
+    }
+
     /// Rejects new frames, writes the queued ones, and then shuts the stream down.
     pub fn close(&self) {
         self.0.state.lock().closing = true;

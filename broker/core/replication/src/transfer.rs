@@ -354,6 +354,9 @@ mod tests {
     struct NullHost;
 
     impl GroupHost for NullHost {
+        fn is_link_clear(&self, _: u64) -> bool {
+            true
+        }
         fn propose(&self, _: GroupId, _: u64, _: Bytes) {}
         fn send_reply(&self, _: SessionId, _: GroupId, _: Leader, _: FromLeader) {}
         fn dead_letter(&self, _: GroupId, _: DeadLetter) {}

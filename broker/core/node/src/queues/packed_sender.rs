@@ -38,6 +38,8 @@ struct Peer {
     connection: Mutex<Connection>,
     /// The end and the length of the backoff of each group whose last references were missed.
     backoffs: Mutex<LiteMap<GroupId, (Instant, Duration)>>,
+    /// Shared with each request in flight.
+    in_flight: Arc<()>,
 }
 
 #[derive(Default)]
@@ -59,6 +61,12 @@ impl Connection {
 }
 
 impl PackedSenders {
+    /// Whether a peer may still hold back a frame until it has found the messages of its references.
+    pub(crate) fn awaits_response(&self, node: NodeId) -> bool {
+        let peers = self.0.lock();
+        peers.get(&node).is_some_and(|peer| peer.requests() > 0)
+    }
+
     /// Sends `reply` after `head`, or drops it if the peer has no connection. Returns `false` if
     /// packing saves nothing, and the caller must send the reply itself.
     pub(crate) fn send(
@@ -70,8 +78,7 @@ impl PackedSenders {
         mut packing: Packing,
     ) -> bool {
         let peer = Arc::clone(self.0.lock().entry(to).or_default());
-        // Each request in flight holds a reference.
-        packing.has_replica &= Arc::strong_count(&peer) < REQUESTS_MAX && !peer.backs_off(group);
+        packing.has_replica &= peer.requests() < REQUESTS_MAX && !peer.backs_off(group);
         if !reply.is_worth_packing(packing) {
             return false;
         }
@@ -113,6 +120,10 @@ impl PackedSenders {
 }
 
 impl Peer {
+    fn requests(&self) -> usize {
+        Arc::strong_count(&self.in_flight) - 1
+    }
+
     fn backs_off(&self, group: GroupId) -> bool {
         let backoff = self.backoffs.lock().get(&group).copied();
         backoff.is_some_and(|(end, _)| leveret_host::now() < end)
@@ -126,7 +137,9 @@ impl Peer {
         id: RequestId,
         referenced: Vec<Message>,
     ) -> OnResponse {
+        let in_flight = Arc::clone(&self.in_flight);
         Box::new(move |found| {
+            let _in_flight = in_flight;
             if found.is_some() {
                 self.backoffs.lock().remove(&group);
                 return;

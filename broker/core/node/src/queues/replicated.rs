@@ -94,7 +94,7 @@ impl<'a> GroupMember<'a> {
             is_awaited,
             ..
         } = submission;
-        let refused = Refused::default();
+        let refused = entry.as_ref().map(|_| Refused::default());
         let waker: Arc<dyn Notify> = outbox.clone();
         let session = self.session();
         let last_slice;
@@ -111,7 +111,7 @@ impl<'a> GroupMember<'a> {
             });
         }
         let number =
-            session.submit_for_client(entry, settles, Some(waker), Some(&refused), is_awaited);
+            session.submit_for_client(entry, settles, Some(waker), refused.as_ref(), is_awaited);
         let commit = match number {
             0 => CommitPoint::Now,
             _ => CommitPoint::Group {
@@ -121,7 +121,7 @@ impl<'a> GroupMember<'a> {
         };
         Receipt {
             commit,
-            refused_later: Some(refused),
+            refused_later: refused,
             ..Receipt::default()
         }
     }

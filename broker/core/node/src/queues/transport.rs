@@ -168,6 +168,16 @@ impl Transport for ClusterTransport {
         leveret_host::spawn_on(ends.rpc.runtime(), async move { session.resume_sending() });
         true
     }
+
+    fn await_end_of_turn(&self, group: GroupId) -> bool {
+        let Some(ends) = self.ends() else {
+            return false;
+        };
+        let session = ends.groups.session(group);
+        session
+            .inspect(|session| ends.groups.turns.await_end(session))
+            .is_some()
+    }
 }
 
 impl Carrier for ClusterTransport {
@@ -241,6 +251,15 @@ impl GroupHost for ClusterTransport {
         reply: FromLeader,
     ) {
         self.send_to_session(to, (group, Some(queue)), from, reply, is_stream);
+    }
+
+    fn is_link_clear(&self, node: u64) -> bool {
+        let Some(ends) = self.ends() else {
+            return false;
+        };
+        node == ends.groups.id()
+            || !self.1.awaits_response(node)
+                && (ends.rpc.link(node)).is_some_and(|link| !link.sender().has_backlog())
     }
 
     fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8) {

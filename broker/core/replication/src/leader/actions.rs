@@ -8,9 +8,10 @@ use bytes::Bytes;
 use leveret_queue::{DeadLetter, QueueId};
 use parking_lot::Mutex;
 
+use super::deliveries::DeliveryRun;
 use super::link::ConsumerLink;
 use super::{LeaderEpoch, ReplicatedGroup};
-use crate::protocol::{ConsumerKey, FromLeader, Item, SessionId};
+use crate::protocol::{FromLeader, SessionId};
 
 /// Actions that one thread performs before it hands over to another task. In a busy group the queue
 /// of actions never runs empty.
@@ -61,7 +62,7 @@ pub(super) type SharedActions = Arc<Mutex<ActionQueue>>;
 pub(super) struct ActionQueue {
     queue: VecDeque<Action>,
     /// The number of delivery runs that can still be appended to.
-    pub(super) open: usize,
+    open: usize,
 }
 
 impl std::ops::Deref for ActionQueue {
@@ -95,56 +96,32 @@ impl ActionQueue {
         self.open = 0;
     }
 
-    /// Finds the open delivery run for a link's queue and session. The runs of one dispatch of a
-    /// queue are adjacent, one per session.
-    pub(super) fn open_run(&mut self, link: &ConsumerLink) -> Option<&mut DeliveryRun> {
-        let runs = self
-            .queue
-            .iter_mut()
-            .rev()
-            .map_while(|action| match action {
-                Action::Deliver(run) if run.is_open && run.queue == link.queue => Some(Some(run)),
-                // A request for prefetch slots may lie between the runs. Deliveries can safely
-                // overtake it.
-                Action::Send(_, _, FromLeader::SlotsWanted { .. }) => Some(None),
+    /// Returns the run that takes a link's next deliveries. The open runs are adjacent.
+    pub(super) fn run_for(&mut self, link: &ConsumerLink) -> &mut DeliveryRun {
+        let is_open_run = |action: &Action| match action {
+            Action::Deliver(run) => run.is_open && run.may_precede(link),
+            // A request for prefetch slots may lie between the runs. Deliveries can safely
+            // overtake it.
+            Action::Send(_, _, FromLeader::SlotsWanted { .. }) => true,
+            _ => false,
+        };
+        let runs = self.queue.iter().enumerate().rev();
+        let found = runs
+            .take_while(|(_, action)| is_open_run(action))
+            .find_map(|(at, action)| match action {
+                Action::Deliver(run) if run.is_for(link) => Some(run.has_room(link).then_some(at)),
                 _ => None,
             });
-        let of_session =
-            |run: &&mut DeliveryRun| (run.epoch, run.session) == (link.epoch, link.session);
-        runs.flatten().find(of_session)
-    }
-}
-
-/// A run of deliveries from one queue to one session. It is sorted by dispatch order before it is
-/// sent, so that a connection with several consumers sees the queue's order.
-pub(super) struct DeliveryRun {
-    /// The thread that created the run still holds the group lock and may append to it.
-    pub(super) is_open: bool,
-    pub(super) epoch: LeaderEpoch,
-    pub(super) session: SessionId,
-    pub(super) queue: QueueId,
-    pub(super) is_stream: bool,
-    pub(super) items: Vec<(u64, ConsumerKey, Item)>,
-}
-
-impl DeliveryRun {
-    /// Converts the run into messages of about 1 MiB each.
-    pub(super) fn messages(self) -> impl Iterator<Item = FromLeader> {
-        const BYTES_MAX: usize = 1 << 20;
-        let mut items = self.items;
-        items.sort_by_key(|(turn, ..)| *turn);
-        let mut items = items.into_iter().peekable();
-        std::iter::from_fn(move || {
-            items.peek()?;
-            let (mut bytes, mut chunk) = (0, Vec::with_capacity(items.len()));
-            while bytes < BYTES_MAX
-                && let Some((_, key, item)) = items.next()
-            {
-                bytes += item.message.encoded_len();
-                chunk.push((key, item));
-            }
-            Some(FromLeader::Deliver { items: chunk })
-        })
+        let at = found.flatten().unwrap_or_else(|| {
+            self.open += 1;
+            self.queue
+                .push_back(Action::Deliver(DeliveryRun::new(link)));
+            self.queue.len() - 1
+        });
+        match &mut self.queue[at] {
+            Action::Deliver(run) => run,
+            _ => unreachable!("the action was found or added as a run"),
+        }
     }
 }
 
@@ -195,14 +172,7 @@ impl ReplicatedGroup {
                         let from = self.leader_of(epoch);
                         self.host.send_reply(session, self.id, from, reply);
                     }
-                    Action::Deliver(run) => {
-                        let (from, session) = (self.leader_of(run.epoch), run.session);
-                        let (host, id, queue, is_stream) =
-                            (&self.host, self.id, run.queue, run.is_stream);
-                        for reply in run.messages() {
-                            host.deliver(session, id, from, queue, is_stream, reply);
-                        }
-                    }
+                    Action::Deliver(run) => self.send_deliveries(run),
                     Action::Propose(term, payload) => {
                         self.host.propose(self.id, term, payload);
                     }

@@ -29,6 +29,9 @@ pub trait GroupHost: Send + Sync {
         is_stream: bool,
         deliveries: FromLeader,
     );
+    /// Whether nothing large is in flight to a node. One message can then carry the deliveries of
+    /// several queues, although it cannot pass an earlier one.
+    fn is_link_clear(&self, node: u64) -> bool;
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
     /// Has another task call [`ReplicatedGroup::take_transaction_work`] soon. Called with the

@@ -9,9 +9,9 @@ use leveret_queue::{
 use parking_lot::Mutex;
 
 use super::LeaderEpoch;
-use super::actions::{Action, DeliveryRun, SharedActions};
+use super::actions::{Action, SharedActions};
 use super::pool::Member;
-use crate::protocol::{ConsumerKey, FromLeader, Item, SessionId};
+use crate::protocol::{ConsumerKey, FromLeader, SessionId};
 
 /// The credit of a closed link, which no grant makes positive.
 const CLOSED: i64 = i64::MIN / 2;
@@ -44,37 +44,13 @@ impl Link for ConsumerLink {
     }
 
     fn deliver(&self, deliveries: &mut Vec<Delivery>) {
-        let mut bytes = 0;
-        let items = deliveries.drain(..).map(|delivery| {
-            bytes += delivery.message.encoded_len() as i64;
-            let item = Item {
-                number: delivery.number,
-                seq: delivery.seq,
-                redelivered: delivery.redelivered,
-                delivery_count: delivery.delivery_count,
-                message: delivery.message,
-            };
-            (delivery.turn, self.key, item)
-        });
-        let mut items: Vec<_> = items.collect();
-        self.credit.fetch_sub(bytes, Ordering::AcqRel);
+        let sizes = deliveries.iter().map(|next| next.message.encoded_len());
+        let bytes: usize = sizes.sum();
+        self.credit.fetch_sub(bytes as i64, Ordering::AcqRel);
         if let Some(pool) = &self.pool {
-            pool.charge(bytes as usize);
+            pool.charge(bytes);
         }
-        let mut actions = self.actions.lock();
-        if let Some(run) = actions.open_run(self) {
-            run.items.append(&mut items);
-            return;
-        }
-        actions.open += 1;
-        actions.push_back(Action::Deliver(DeliveryRun {
-            is_open: true,
-            epoch: self.epoch,
-            session: self.session,
-            queue: self.queue,
-            is_stream: self.is_stream,
-            items,
-        }));
+        self.actions.lock().run_for(self).add(self, deliveries);
     }
 
     fn wait_room(&self, waiter: Waiter) -> bool {

@@ -28,6 +28,7 @@ mod checkpoint;
 mod consumers;
 mod damage;
 mod dedup;
+mod deliveries;
 mod handover;
 pub(crate) mod host;
 mod link;

@@ -76,8 +76,8 @@ impl ReplicatedGroup {
         peer.early_acks.drain(..copy.map_or(0, |at| at + 1));
         if is_duplicate {
             let known = self.refusals.lock().of(session, number);
-            // Unknown if the batch predates this replica's checkpoint or snapshot. If any of its
-            // queues can refuse publishes, report all of them as refused.
+            // Unknown if the batch predates this replica's checkpoint or snapshot. Report each
+            // publish as refused whose queue can refuse.
             let is_outcome_unknown = known.is_none();
             let ops = known.or_else(|| match &content {
                 BatchContent::Publishes(entry) => Some(leading.may_refuse(entry)),

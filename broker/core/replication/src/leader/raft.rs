@@ -80,6 +80,9 @@ impl ReplicatedGroup {
             return Ok(());
         }
         if let Some(leading) = state.leading.as_mut() {
+            // The task that is woken last runs first, so a consumer gets its message before the
+            // publisher gets the confirm.
+            self.report_committed(leading.epoch, &applied, refused);
             leading.machine.apply_batch(
                 &applied,
                 location,
@@ -107,7 +110,6 @@ impl ReplicatedGroup {
             for (session, step) in leading.committed() {
                 self.run_after_commit(leading, session, step, now_ms);
             }
-            self.report_committed(leading.epoch, &applied, refused);
             self.follow_transactions(leading, &state.replica);
             for (part, _) in &applied.parts {
                 if let Part::Leaving { queue, .. } = part {

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicI64;
 use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_cluster::wire::hello::NodeId;
-use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge};
+use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge, OpRef};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, QueueId, Replica,
 };
@@ -468,8 +468,7 @@ impl LeaderState {
         }
     }
 
-    /// Returns the indexes of all ops in an entry if one of its queues can refuse publishes, and
-    /// none otherwise.
+    /// Returns the indexes of the ops in an entry that a queue may have refused.
     pub(super) fn may_refuse(&self, entry: &Bytes) -> Vec<u32> {
         let refuses = |queue| {
             if self.machine.is_refused_as_deleted(queue) {
@@ -483,16 +482,20 @@ impl LeaderState {
             })
         };
         let entry = EntryBuf::shared(entry.clone());
-        match EntryReader::new(&entry) {
-            Ok(reader)
-                if reader.queues().any(|(queue, _)| refuses(queue))
-                    || reader.may_refuse_duplicates()
-                    || reader.has_named_publishes() =>
-            {
-                (0..reader.ops_len()).collect()
-            }
-            _ => Vec::new(),
+        let Ok(reader) = EntryReader::new(&entry) else {
+            return Vec::new();
+        };
+        if reader.may_refuse_duplicates() || reader.has_named_publishes() {
+            return (0..reader.ops_len()).collect();
         }
+        // The other ops may be those of other connections.
+        let is_in_doubt = |op: &OpRef<'_>| {
+            let mut queues = op.slots().filter_map(|slot| reader.queue(slot));
+            queues.any(refuses)
+        };
+        let ops = (0..).zip(reader.stored_ops().map_while(Result::ok));
+        ops.filter_map(|(index, op)| is_in_doubt(&op).then_some(index))
+            .collect()
     }
 }
 

@@ -235,14 +235,15 @@ impl<'a> Reader<'a> {
         let how = decode_settle(self.u8()?).ok_or(Malformed(self.offset() - 1))?;
         let held = self.flag()?;
         let key = self.u64()?;
+        let ranges = (0..self.count(20)?).map(|_| {
+            let range = (self.u64()?, self.u64()?, self.u32()?);
+            Ok(SettledRange::decode(range, how))
+        });
         Ok(Settlement {
             queue,
             consumer: held.then_some(key),
             how,
-            ranges: self.many(20, |reader| {
-                let range = (reader.u64()?, reader.u64()?, reader.u32()?);
-                Ok(SettledRange::decode(range, how))
-            })?,
+            ranges: ranges.collect::<Result<_, Malformed>>()?,
         })
     }
 

@@ -79,7 +79,7 @@ impl SettleMode {
             queue: NO_QUEUE,
             consumer: None,
             how,
-            ranges: Vec::new(),
+            ranges: Default::default(),
         })
     }
 
@@ -154,7 +154,7 @@ impl ConsumerEvent {
             queue,
             consumer: Some(key),
             how,
-            ranges: vec![SettledRange::decode(range, how)],
+            ranges: [SettledRange::decode(range, how)].into(),
         }
     }
 

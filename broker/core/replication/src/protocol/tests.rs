@@ -100,12 +100,13 @@ fn every_cause() -> Vec<Settlement> {
         queue: 9,
         consumer: Some(7),
         how,
-        ranges: vec![SettledRange {
+        ranges: [SettledRange {
             number: 1,
             first: 10,
             count: 2,
             cause,
-        }],
+        }]
+        .into(),
     };
     let causes = [
         (Settle::Ack, SettleCause::Plain),

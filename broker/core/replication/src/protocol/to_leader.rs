@@ -5,6 +5,7 @@ use leveret_queue::transaction::TransactionId;
 use leveret_queue::{
     DeadReason, Membership, QueueId, Seq, Settle, SettledRange, Standing, Start, StreamQuery,
 };
+use smallvec::SmallVec;
 
 #[cfg(doc)]
 use super::FromLeader;
@@ -20,7 +21,7 @@ pub struct Settlement {
     /// Whether to ack, drop or requeue the messages.
     pub how: Settle,
     /// The messages.
-    pub ranges: Vec<SettledRange>,
+    pub ranges: SmallVec<SettledRange, 1>,
 }
 
 /// How the leader treats the settles of a batch.

@@ -279,7 +279,7 @@ impl FromLeader {
                 // Reserve once: growing by doubling would copy the bodies again.
                 writer
                     .0
-                    .reserve(bytes.sum::<usize>() + (8 + ITEM_BYTES) * items.len());
+                    .reserve(bytes.sum::<usize>() + (8 + ITEM_BYTES) * items.len() + 8);
                 writer.u8(4).count(items.len());
                 for (key, item) in items {
                     writer.u64(*key);

@@ -28,11 +28,10 @@ impl SessionState {
     /// Sends the copy of a connection's `acks`, unless it would pass a publish, reject or requeue
     /// of that connection.
     pub(super) fn send_early(&mut self, acks: &[Settlement], connection: &Arc<dyn Notify>) {
+        self.close_batch();
         let may_pass = |batch: &Batch| {
-            batch
-                .notify
-                .as_ref()
-                .is_some_and(|submitter| !same_target(submitter, connection))
+            let is_other = |submitter| !same_target(submitter, connection);
+            !batch.notify.is_empty() && batch.notify.iter().all(is_other)
                 || batch.content == BatchContent::Empty
                     && batch.settles.iter().all(|settle| settle.how == Settle::Ack)
         };

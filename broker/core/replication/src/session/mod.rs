@@ -6,7 +6,7 @@
 //! like; the node passes on the leader's messages, and calls [`Session::set_leader`].
 //!
 //! Publishes and settles travel in numbered *batches*, which the session keeps until the leader
-//! reports them committed. When the leader changes, the session *reattaches*: it reports its
+//! reports them committed. Several connections can [share](open_batch) one. When the leader changes, the session *reattaches*: it reports its
 //! consumers and their unacked messages, and resends its uncommitted batches and pending requests.
 //!
 //! # Invariants
@@ -24,8 +24,10 @@ mod early_acks;
 mod flow;
 pub(crate) mod forwarding;
 pub(crate) mod lease;
+mod open_batch;
 mod reattach;
 mod receive;
+mod refusal_cells;
 mod requests;
 mod state;
 mod streams;
@@ -49,8 +51,9 @@ use parking_lot::{Mutex, MutexGuard};
 use self::consumer::{Consumer, State};
 pub use self::flow::BULK_BYTES;
 pub(crate) use self::flow::PAUSED_QUEUES_MAX;
-use self::forwarding::{Forwarding, Split};
-use self::state::{Batch, SessionState};
+use self::forwarding::{Forwarding, Split, queues_of};
+use self::refusal_cells::RefusalCells;
+use self::state::SessionState;
 use self::transport::Transport;
 use super::protocol::{BatchContent, ConsumerEvent, SessionId, SettleMode, ToLeader};
 pub use crate::protocol::overloads::OUTCOME_UNKNOWN;
@@ -139,7 +142,7 @@ impl Session {
 
     /// The number of the latest batch.
     pub fn submitted(&self) -> u64 {
-        self.inner.lock().last
+        self.inner.lock().last_submitted()
     }
 
     /// The current leader, if one is known.
@@ -240,7 +243,8 @@ impl Session {
     ///
     /// `is_awaited` means that the client waits for confirms: of all messages in `entry`, or of
     /// messages that it sent together with these settles. Otherwise a batch of only acks may be
-    /// sent with a short delay.
+    /// sent with a short delay, and its commit notifies nobody. Other submissions may get the same
+    /// number.
     pub fn submit_for_client(
         &self,
         entry: Option<EntryBuilder>,
@@ -250,7 +254,34 @@ impl Session {
         is_awaited: bool,
     ) -> u64 {
         let origin = Origin::Client { is_awaited };
-        self.submit_batch(encode(entry), settles, notify, refused, origin, None)
+        let entry = entry.filter(|entry| !entry.is_empty());
+        let mut inner = self.inner.lock();
+        let targets = || entry.iter().flat_map(EntryBuilder::queues);
+        if inner.has_departures && self.names_departed(targets(), settles) {
+            let submission = (encode(entry), settles);
+            return self.forward(inner, submission, (notify, refused), origin, None);
+        }
+        let mut emptied = Vec::new();
+        let settles = inner.resolve(settles, &mut emptied);
+        let mut number = 0;
+        if entry.is_some() || !settles.is_empty() {
+            let (mut batch, may_delay) = inner.prepare(settles, entry.is_some(), origin);
+            if batch.mode != SettleMode::Unawaited {
+                batch.notify.extend(notify);
+            } else if let Some(connection) = &notify
+                && inner.has_large_batch()
+                && (inner.leader).is_some_and(|leader| leader.node != self.id.node)
+            {
+                inner.send_early(&batch.settles, connection);
+            }
+            batch.refused = RefusalCells::of(refused.filter(|_| entry.is_some()));
+            number = self.join_or_push(&mut inner, batch, entry, may_delay);
+        }
+        for key in emptied {
+            inner.release_if_empty(key);
+        }
+        self.pump(inner);
+        number
     }
 
     /// `split` is set if the submission is a part of a forwarded one.
@@ -263,48 +294,21 @@ impl Session {
         origin: Origin,
         split: Option<&Arc<Split>>,
     ) -> u64 {
-        let is_awaited = origin == Origin::Client { is_awaited: true };
-        let may_delay = origin == Origin::Client { is_awaited: false };
         let mut inner = self.inner.lock();
-        if inner.has_departures && self.names_departed(entry.as_ref(), settles) {
+        if inner.has_departures && self.names_departed(entry.iter().flat_map(queues_of), settles) {
             return self.forward(inner, (entry, settles), (notify, refused), origin, split);
         }
         let mut emptied = Vec::new();
         let settles = inner.resolve(settles, &mut emptied);
-        let mode = if origin == Origin::Transaction && entry.is_some() && !settles.is_empty() {
-            SettleMode::UnlessRefused
-        } else if may_delay && entry.is_none() && inner.are_client_acks(&settles) {
-            SettleMode::Unawaited
-        } else {
-            SettleMode::Prompt
-        };
-        let may_delay = may_delay && entry.is_none() && inner.may_delay(&settles);
-        if mode == SettleMode::Unawaited
-            && inner.has_large_batch()
-            && inner
-                .leader
-                .is_some_and(|leader| leader.node != self.id.node)
-            && let Some(connection) = &notify
-        {
-            inner.send_early(&settles, connection);
+        let mut number = 0;
+        if entry.is_some() || !settles.is_empty() {
+            let (mut batch, may_delay) = inner.prepare(settles, entry.is_some(), origin);
+            batch.content = entry.map_or(BatchContent::Empty, BatchContent::Publishes);
+            batch.notify.extend(notify);
+            batch.refused = RefusalCells::of(refused);
+            batch.split = split.map(Split::add_part);
+            number = inner.push_batch(batch, may_delay);
         }
-        let number = match entry.is_none() && settles.is_empty() {
-            true => 0,
-            false => inner.push_batch(
-                Batch {
-                    number: 0,
-                    settles,
-                    mode,
-                    content: entry.map_or(BatchContent::Empty, BatchContent::Publishes),
-                    is_marked: false,
-                    is_awaited,
-                    notify,
-                    refused: refused.cloned(),
-                    split: split.map(Split::add_part),
-                },
-                may_delay,
-            ),
-        };
         for key in emptied {
             inner.release_if_empty(key);
         }
@@ -319,6 +323,7 @@ impl Session {
     /// waited for are dropped. All others are marked as possible duplicates.
     pub fn clients_disconnected(&self) {
         let mut inner = self.inner.lock();
+        inner.close_batch();
         for batch in &mut inner.uncommitted {
             if batch.is_awaited && batch.is_abandoned() {
                 // Keep the empty batch, since numbers must have no gaps. If a previous leader
@@ -328,6 +333,7 @@ impl Session {
                 batch.mark_possible_duplicates();
             }
         }
+        self.pump(inner);
     }
 
     /// Attaches a consumer. The reply carries its slot.

@@ -86,6 +86,7 @@ impl Session {
             return;
         }
         inner.drop_abandoned_requests();
+        inner.close_batch();
         inner.leader = leader;
         self.suspend_lease(&mut inner);
         inner.send_queue.clear();

@@ -8,6 +8,7 @@ use crate::QueueReply;
 use leveret_cluster::Notify;
 use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq, SettleCause};
 use parking_lot::MutexGuard;
+use smallvec::SmallVec;
 
 use super::consumer::{Consumer, State, Unacked};
 use super::state::{Batch, SessionState, add_auto_ack, same_target};
@@ -18,10 +19,22 @@ use crate::protocol::{ConsumerKey, FromLeader, Item, RefusedPublishes, ToLeader}
 /// can get the same message, and a linear search through all of them would dominate.
 const LINKS_MAX: usize = 16;
 
-/// Hands the batched deliveries to their connections.
-fn flush_deliveries(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
-    for (link, mut deliveries) in links.drain(..) {
-        link.deliver(&mut deliveries);
+/// The capacity up to which an emptied list of deliveries is kept for another connection.
+const SPARE_LIST_MAX: usize = 16;
+
+/// The deliveries of one message from the leader, by connection.
+type ByLink = SmallVec<(Arc<dyn Link>, Vec<Delivery>), LINKS_MAX>;
+
+impl SessionState {
+    /// Hands the batched deliveries to their connections.
+    fn flush_deliveries(&mut self, links: &mut ByLink) {
+        for (link, mut deliveries) in links.drain(..) {
+            link.deliver(&mut deliveries);
+            if (1..=SPARE_LIST_MAX).contains(&deliveries.capacity()) {
+                deliveries.clear();
+                self.spare_lists.push(deliveries);
+            }
+        }
     }
 }
 
@@ -199,10 +212,8 @@ impl Session {
             let Some(batch) = inner.uncommitted.pop_front() else {
                 break;
             };
-            if let Some(cell) = &batch.refused
-                && let Some(refused) = refused.iter().find(|refused| refused.batch == batch.number)
-            {
-                *cell.lock() = refused.encode_ops().collect();
+            if let Some(refused) = refused.iter().find(|refused| refused.batch == batch.number) {
+                batch.refused.fill(refused.encode_ops());
             }
             if let Some(split) = batch.split {
                 let own = refused
@@ -213,13 +224,9 @@ impl Session {
                     own.flat_map(|refused| refused.encode_ops()).collect(),
                 ));
             }
-            match batch.notify {
-                Some(notify) if wake.last().is_none_or(|last| !same_target(last, &notify)) => {
-                    wake.push(notify);
-                }
-                Some(_) | None => {}
-            }
+            wake.extend(batch.notify);
         }
+        wake.dedup_by(|next, kept| same_target(next, kept));
         // The committed number never decreases and never exceeds the last batch sent.
         let known = number.min(inner.last);
         self.committed
@@ -320,8 +327,8 @@ impl Session {
         items: Vec<(ConsumerKey, Item)>,
     ) {
         // Batch by connection, so that the consumers of one connection see the queue's order.
-        let mut links: Vec<(Arc<dyn Link>, Vec<Delivery>)> = Vec::new();
-        let mut owing: Vec<(ConsumerKey, u32)> = Vec::new();
+        let mut links = ByLink::new();
+        let mut owing: SmallVec<(ConsumerKey, u32), LINKS_MAX> = SmallVec::new();
         let (mut auto_acks, mut to_wake) = (Vec::new(), Vec::new());
         let has_lease = LazyCell::new(|| self.has_lease(self.transport.now_ms()));
         for (key, item) in items {
@@ -378,14 +385,17 @@ impl Session {
                 None => {
                     // Deliver under the lock, so that the connection gets messages in the order of
                     // their numbers.
+                    let link = Arc::clone(link);
                     if links.len() >= LINKS_MAX {
-                        flush_deliveries(&mut links);
+                        inner.flush_deliveries(&mut links);
                     }
-                    links.push((Arc::clone(link), vec![delivery]));
+                    let mut deliveries = inner.spare_lists.pop().unwrap_or_default();
+                    deliveries.push(delivery);
+                    links.push((link, deliveries));
                 }
             }
         }
-        flush_deliveries(&mut links);
+        inner.flush_deliveries(&mut links);
         inner.to_wake.append(&mut to_wake);
         inner.submit_auto_acks(auto_acks);
         owing.sort_unstable();

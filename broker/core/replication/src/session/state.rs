@@ -9,60 +9,64 @@ use bytes::Bytes;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{
-    ConsumerSlot, EntryBuf, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleCause,
-    SettleRange, SettledRange, UnackedRange, Waiter,
+    ConsumerSlot, Delivery, EntryBuf, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle,
+    SettleCause, SettleRange, SettledRange, UnackedRange, Waiter,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
+use smallvec::SmallVec;
 
 use super::consumer::{Consumer, State};
 use super::early_acks::LARGE_BYTES;
 use super::flow::{BULK_BATCHES, BULK_BYTES, CommitTimer};
 use super::forwarding::{Split, Watermark};
-use super::{Leader, Refused};
+use super::open_batch::{Concurrency, OpenBatch};
+use super::refusal_cells::RefusalCells;
+use super::{Leader, Origin};
 use crate::leader::moves::switches_of;
 use crate::protocol::{
     BatchContent, ConsumerKey, Item, SettleMode, Settlement, StepAction, ToLeader,
 };
 
+/// The settles of a batch. A client's read usually has one.
+pub(super) type Settles = SmallVec<Settlement, 1>;
+
 /// A batch that is not known to be committed.
 pub(super) struct Batch {
     pub(super) number: u64,
-    pub(super) settles: Vec<Settlement>,
+    pub(super) settles: Settles,
     pub(super) mode: SettleMode,
     pub(super) content: BatchContent,
     /// The batch's messages are marked as possible duplicates.
     pub(super) is_marked: bool,
     /// The client waits for the confirms of all messages in the batch.
     pub(super) is_awaited: bool,
-    pub(super) notify: Option<Arc<dyn Notify>>,
-    pub(super) refused: Option<Refused>,
+    /// The submitters that wait for the commit.
+    pub(super) notify: SmallVec<Arc<dyn Notify>, 1>,
+    pub(super) refused: RefusalCells,
     /// The batch is a part of this one, which gets its refusals.
     pub(super) split: Option<Arc<Split>>,
 }
 
 impl Batch {
     /// A batch whose outcome is reported to nobody. [`SessionState::push_batch`] numbers it.
-    pub(super) fn unobserved(settles: Vec<Settlement>, content: BatchContent) -> Batch {
+    pub(super) fn unobserved(settles: impl Into<Settles>, content: BatchContent) -> Batch {
         Batch {
             number: 0,
-            settles,
+            settles: settles.into(),
             mode: SettleMode::Prompt,
             content,
             is_marked: false,
             is_awaited: false,
-            notify: None,
-            refused: None,
+            notify: SmallVec::new(),
+            refused: RefusalCells::default(),
             split: None,
         }
     }
 
-    /// Whether the batch's connection has closed, or has rejected its publishes.
+    /// Whether each of the batch's publishers has closed its connection, or rejected its publishes.
     pub(super) fn is_abandoned(&self) -> bool {
-        let refused = self
-            .refused
-            .as_ref()
-            .or_else(|| self.split.as_ref()?.refused());
-        refused.is_some_and(|refused| Arc::strong_count(refused) == 1)
+        let of_split = self.split.as_ref().map(|split| split.refused());
+        of_split.unwrap_or(&self.refused).are_abandoned()
     }
 
     /// Drops the publishes of an abandoned batch if a named publisher has sent any of them.
@@ -147,7 +151,7 @@ impl Batch {
     pub(super) fn to_message(&self) -> ToLeader {
         ToLeader::Batch {
             number: self.number,
-            settles: self.settles.clone(),
+            settles: self.settles.to_vec(),
             mode: self.mode,
             content: self.content.clone(),
         }
@@ -178,6 +182,9 @@ pub(super) struct SessionState {
     /// Number of the last batch with a large message.
     pub(super) last_large: u64,
     pub(super) uncommitted: VecDeque<Batch>,
+    /// The batch after `last`, while further submissions can join it.
+    pub(super) open: Option<OpenBatch>,
+    pub(super) concurrency: Concurrency,
     pub(super) timer: CommitTimer,
     pub(super) verification: super::lease::Verification,
     pub(super) consumers: Vec<Option<Consumer>>,
@@ -203,6 +210,8 @@ pub(super) struct SessionState {
     pub(super) pumping: bool,
     /// Consumers to wake, outside the lock, because prefetch slots were freed.
     pub(super) to_wake: Vec<Waiter>,
+    /// Short, empty lists for the deliveries to one connection.
+    pub(super) spare_lists: Vec<Vec<Delivery>>,
 }
 
 /// The lowest number of pending requests that triggers a sweep for abandoned ones. They pile up
@@ -222,7 +231,7 @@ pub(super) fn single(number: u64, first: Seq, cause: SettleCause) -> SettledRang
 }
 
 /// Appends a range to others with the same cause, and merges it with an adjacent last one.
-pub(super) fn add(ranges: &mut Vec<SettledRange>, next: SettledRange) {
+pub(super) fn add(ranges: &mut SmallVec<SettledRange, 1>, next: SettledRange) {
     match ranges.last_mut() {
         Some(last)
             if last.number + u64::from(last.count) == next.number
@@ -252,7 +261,7 @@ pub(super) fn add_auto_ack(
             queue,
             consumer: Some(key),
             how: Settle::Ack,
-            ranges: vec![range],
+            ranges: [range].into(),
         }),
     }
 }
@@ -380,7 +389,11 @@ impl SessionState {
         }
     }
 
+    /// Queues a message behind all earlier submissions. Only credit may pass the open batch.
     pub(super) fn send(&mut self, msg: ToLeader) {
+        if !matches!(msg, ToLeader::Credit { .. }) {
+            self.close_batch();
+        }
         self.enqueue(msg, false);
     }
 
@@ -397,7 +410,7 @@ impl SessionState {
 
     /// Whether these settles can be delayed: they are all acks, and their consumers' prefetch
     /// windows are far from full.
-    pub(super) fn may_delay(&mut self, settles: &[Settlement]) -> bool {
+    fn may_delay(&mut self, settles: &[Settlement]) -> bool {
         /// Unacked messages and delayed acks may fill at most 1/8 of a consumer's window.
         const WINDOW_DIVISOR: usize = 8;
         let next = self.last + 1;
@@ -429,7 +442,7 @@ impl SessionState {
 
     /// Whether these settles are all acks of clients. The lost ack of a shovel or link would put a
     /// second copy of its message into the target.
-    pub(super) fn are_client_acks(&mut self, settles: &[Settlement]) -> bool {
+    fn are_client_acks(&mut self, settles: &[Settlement]) -> bool {
         settles.iter().all(|settle| {
             let consumer = settle.consumer.and_then(|key| self.consumer(key));
             settle.how == Settle::Ack
@@ -437,9 +450,34 @@ impl SessionState {
         })
     }
 
+    /// Starts the batch of a submission, and returns whether its frame may be delayed.
+    pub(super) fn prepare(
+        &mut self,
+        settles: Settles,
+        has_publishes: bool,
+        origin: Origin,
+    ) -> (Batch, bool) {
+        let is_unawaited = origin == Origin::Client { is_awaited: false } && !has_publishes;
+        let mode = if origin == Origin::Transaction && has_publishes && !settles.is_empty() {
+            SettleMode::UnlessRefused
+        } else if is_unawaited && self.are_client_acks(&settles) {
+            SettleMode::Unawaited
+        } else {
+            SettleMode::Prompt
+        };
+        let may_delay = is_unawaited && self.may_delay(&settles);
+        let batch = Batch {
+            mode,
+            is_awaited: origin == Origin::Client { is_awaited: true },
+            ..Batch::unobserved(settles, BatchContent::Empty)
+        };
+        (batch, may_delay)
+    }
+
     /// Numbers a batch, queues it for sending and keeps it until it is committed. Returns its
     /// number.
     pub(super) fn push_batch(&mut self, mut batch: Batch, may_delay: bool) -> u64 {
+        self.close_batch();
         self.last += 1;
         batch.number = self.last;
         self.enqueue(batch.to_message(), may_delay);
@@ -466,9 +504,14 @@ impl SessionState {
 
     /// Submits the acks for deliveries that have arrived at no-ack consumers.
     pub(super) fn submit_auto_acks(&mut self, settles: Vec<Settlement>) {
-        if !settles.is_empty() {
-            // No-ack consumers have no prefetch window, so the acks can be delayed.
-            self.push_batch(Batch::unobserved(settles, BatchContent::Empty), true);
+        if settles.is_empty() {
+            return;
+        }
+        // No-ack consumers have no prefetch window, so the acks can be delayed.
+        let batch = Batch::unobserved(settles, BatchContent::Empty);
+        match self.open.as_mut().filter(|open| open.has_room()) {
+            Some(open) => open.join(batch, None, true),
+            None => _ = self.push_batch(batch, true),
         }
     }
 
@@ -508,8 +551,8 @@ impl SessionState {
         &mut self,
         settled: &[SettleRange],
         emptied: &mut Vec<ConsumerKey>,
-    ) -> Vec<Settlement> {
-        let mut settles: Vec<Settlement> = Vec::new();
+    ) -> Settles {
+        let mut settles = Settles::new();
         for SettleRange { queue, how, range } in settled {
             let UnackedRange { slot, first, count } = *range;
             let (first, cause) = SettleCause::split(first, *how);
@@ -521,7 +564,7 @@ impl SessionState {
                 Settle::Ack => consumer.ack_cause(),
                 Settle::Drop | Settle::Requeue => cause,
             };
-            let mut ranges = Vec::new();
+            let mut ranges = SmallVec::new();
             let mut taken = 0;
             let mut lost = 0;
             for number in first..first.saturating_add(u64::from(count)) {
@@ -553,7 +596,7 @@ impl SessionState {
             if let Some(last) = settles.last_mut().filter(|_| *how == Settle::Requeue)
                 && (last.consumer, last.how) == (Some(key), *how)
             {
-                last.ranges.append(&mut ranges);
+                last.ranges.extend(ranges);
                 continue;
             }
             let settle = Settlement {

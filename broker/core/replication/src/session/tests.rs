@@ -83,6 +83,10 @@ struct Sent {
 }
 
 impl Transport for Sent {
+    fn await_end_of_turn(&self, _: GroupId) -> bool {
+        true
+    }
+
     fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
         *self.period.lock()
     }
@@ -586,6 +590,10 @@ struct Busy {
 }
 
 impl Transport for Busy {
+    fn await_end_of_turn(&self, _: GroupId) -> bool {
+        false
+    }
+
     fn send(&self, _: Leader, _: GroupId, _: SessionId, _: ToLeader) {
         let sent = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
         let session = self.session.get().and_then(Weak::upgrade);
@@ -682,3 +690,5 @@ fn deliveries_are_marked_if_the_lease_expires_before_the_next_leader() {
         assert!(!session.has_lease(change_ms));
     }
 }
+
+mod open_batches;

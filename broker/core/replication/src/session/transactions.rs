@@ -10,6 +10,7 @@ use leveret_queue::transaction::{Failure, TransactionId};
 use leveret_queue::{QueueId, SettleCause, SettleRange, UnackedRange};
 
 use super::Session;
+use super::forwarding::queues_of;
 use super::state::{Batch, SessionState, add, single};
 use crate::protocol::{BatchContent, Settlement, StepAction, ToLeader, TransactionStep};
 use crate::{QueueReply, Reply};
@@ -29,7 +30,7 @@ impl SessionState {
                     queue,
                     consumer: Some(slot.key()),
                     how,
-                    ranges: Vec::new(),
+                    ranges: Default::default(),
                 });
             }
             let ranges = &mut found.last_mut()?.ranges;
@@ -83,7 +84,8 @@ impl Session {
             oldest_open: inner.oldest_open(),
             action,
         };
-        if inner.has_departures && self.names_departed(step.entry(), settles) {
+        let targets = step.entry().into_iter().flat_map(queues_of);
+        if inner.has_departures && self.names_departed(targets, settles) {
             return reply.complete(QueueReply::Outcome(Err(Failure::Moved)));
         }
         let Some(settles) = inner.look_up(settles) else {
@@ -121,7 +123,7 @@ impl Session {
             },
         };
         let batch = Batch {
-            notify,
+            notify: notify.into_iter().collect(),
             ..Batch::unobserved(Vec::new(), BatchContent::Step(Box::new(step)))
         };
         let number = inner.push_batch(batch, false);

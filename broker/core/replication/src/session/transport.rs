@@ -32,4 +32,7 @@ pub trait Transport: Send + Sync {
     /// Asks another task to call [`Session::resume_sending`] soon. Returns `false` if there is
     /// none, in which case the caller continues itself.
     fn relieve(&self, group: GroupId) -> bool;
+    /// Has another task call [`Session::end_turn`] once the tasks that are ready have run. Returns
+    /// `false` if there is none. Called with the session's lock held.
+    fn await_end_of_turn(&self, group: GroupId) -> bool;
 }

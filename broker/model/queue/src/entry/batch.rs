@@ -210,8 +210,7 @@ impl BatchBuilder {
     /// Adds the leader's own settles ([`crate::Effects::journal`]), if there are any.
     pub fn own(&mut self, journal: super::EntryBuilder) {
         if !journal.is_empty() {
-            let entry = journal.finish(None);
-            self.add(SessionId::LEADER, 0, WHAT_ENTRY, 0, &entry);
+            self.admitted(SessionId::LEADER, 0, journal);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Writing an entry.
 
 mod admission;
+mod append;
 mod large;
 mod moved;
 mod notes;
@@ -12,6 +13,7 @@ pub(crate) mod tracking;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 
 pub(crate) use self::admission::{Offer, Verdict};
 pub use self::large::BodyBuffer;
@@ -68,7 +70,7 @@ pub(crate) struct Slot {
 #[derive(Debug)]
 pub struct EntryBuilder {
     pub(super) buf: Vec<u8>,
-    pub(crate) slots: Vec<Slot>,
+    pub(crate) slots: SmallVec<Slot, 1>,
     pub(crate) keys: Vec<KeyRecord>,
     /// The messages belong to a transaction that has passed its commit point. A queue therefore
     /// takes them beyond its length limit, and drops a duplicate instead of refusing it.
@@ -121,7 +123,7 @@ impl EntryBuilder {
         buf.resize(HEADER, 0);
         EntryBuilder {
             buf,
-            slots: Vec::new(),
+            slots: SmallVec::new(),
             keys: Vec::new(),
             is_committed: false,
             index: FxHashMap::default(),
@@ -515,9 +517,8 @@ impl EntryBuilder {
         self.buf.reserve_exact(count * OP_BYTES + self.tail_bytes());
     }
 
-    /// Writes header and queue table. The numbers of the table must have been given by `Machine::admit`.
-    pub fn finish(mut self, gauge: Option<Arc<MemoryGauge>>) -> Arc<EntryBuf> {
-        self.insert_omitted();
+    /// Writes the header and the queue table.
+    fn complete(&mut self) {
         let table = self.buf.len();
         let tail = self.tail_bytes();
         // Every length, offset and count of 32 bits in the entry is below its size.
@@ -540,6 +541,12 @@ impl EntryBuilder {
         self.buf[4..8].copy_from_slice(&self.ops.to_le_bytes());
         self.buf[8..12].copy_from_slice(&(table as u32).to_le_bytes());
         self.buf[12..16].copy_from_slice(&(self.keys.len() as u32).to_le_bytes());
+    }
+
+    /// Completes the entry. The numbers of the table must have been given by `Machine::admit`.
+    pub fn finish(mut self, gauge: Option<Arc<MemoryGauge>>) -> Arc<EntryBuf> {
+        self.insert_omitted();
+        self.complete();
         if self.buf.capacity() > self.buf.len() + self.buf.len() / 2 + 256 {
             // A small entry must not hold a large buffer.
             let large = std::mem::take(&mut self.buf);

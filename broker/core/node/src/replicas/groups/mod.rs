@@ -16,6 +16,7 @@ mod placed;
 pub(crate) mod raft_slot;
 mod rounds;
 mod switches;
+mod turns;
 mod worker_load;
 
 use std::collections::BTreeSet;
@@ -65,6 +66,7 @@ pub struct Groups {
     placed: PlacedHandles,
     /// The rounds of proposals of the non-durable and of the durable groups.
     rounds: [Arc<Rounds>; 2],
+    pub(crate) turns: turns::Turns,
     pub(crate) worker_load: WorkerLoad,
     /// Notified when a leader finds its lease expired, so that the periodic task retries soon.
     pub(crate) lease_expired: tokio::sync::Notify,
@@ -126,6 +128,7 @@ impl Groups {
             groups: groups.collect(),
             placed: PlacedHandles::new(bodies, &transport),
             rounds: Default::default(),
+            turns: Default::default(),
             worker_load: WorkerLoad::default(),
             lease_expired: Default::default(),
             stepped_down: Default::default(),

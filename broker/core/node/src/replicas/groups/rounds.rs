@@ -171,8 +171,11 @@ impl Groups {
         &self.rounds[usize::from(is_durable(group))]
     }
 
-    /// Spawns the tasks that start the rounds, one for each durability class.
+    /// Spawns the tasks that start the rounds, one for each durability class, and the task that
+    /// ends the turns.
     pub(crate) fn spawn_rounds(self: &Arc<Self>, base: &Arc<Base>) {
+        let groups = Arc::clone(self);
+        leveret_host::spawn(async move { groups.turns.run().await });
         for rounds in self.rounds.clone() {
             let (groups, base) = (Arc::clone(self), Arc::clone(base));
             leveret_host::spawn(async move {

@@ -8,6 +8,7 @@ use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{EntryBuilder, QueueId, Settle, SettleRange, UnackedRange};
 use leveret_replication::session::Refused;
 use leveret_storage::Location;
+use smallvec::SmallVec;
 
 use super::SentReply;
 use crate::{CommitPoint, Receipt};
@@ -47,6 +48,9 @@ pub struct InSession {
     pub refused: Refused,
 }
 
+/// The parts of a batch that were submitted to replicated groups. Most batches have one.
+pub type Parts = SmallVec<InSession, 1>;
+
 /// The part of a batch that goes to one queue group.
 #[derive(Debug, Default)]
 pub struct GroupBatch {
@@ -71,8 +75,10 @@ impl GroupBatch {
     /// Records the size of a submitted entry as the buffer size for the next one.
     #[inline]
     pub fn update_size_hint(&mut self, bytes: usize) {
+        /// Room for the queue table, and for the padding that an enqueue reserves.
+        const SLACK_BYTES: usize = 32;
         // The hint grows at once and shrinks by at most a quarter.
-        self.size_hint = bytes
+        self.size_hint = (bytes + SLACK_BYTES)
             .max(self.size_hint - self.size_hint / 4)
             .min(ENTRY_BYTES_MAX);
     }
@@ -106,7 +112,7 @@ pub(crate) struct Batch {
     /// The last journal record with messages of this batch.
     pub at: Option<Location>,
     /// The parts that were submitted to replicated groups.
-    pub sessions: Vec<InSession>,
+    pub sessions: Parts,
     /// The last journal record with settlements of this batch.
     pub settled: Option<Location>,
     /// The submitted bytes that count against the in-flight limit.

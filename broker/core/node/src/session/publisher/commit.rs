@@ -6,7 +6,7 @@
 
 use leveret_storage::Location;
 
-use super::{Batch, Confirmed, Confirms, InSession, Pending, Publisher};
+use super::{Batch, Confirmed, Confirms, InSession, Parts, Pending, Publisher};
 
 /// Unwritten journal bytes at which publishers without confirms are paced to the disk.
 const PACE_BYTES: u64 = 2 << 20;
@@ -15,7 +15,7 @@ const PACE_BYTES: u64 = 2 << 20;
 #[derive(Debug)]
 pub struct SealedBatch {
     at: Option<Location>,
-    sessions: Vec<InSession>,
+    sessions: Parts,
     /// In-flight bytes that no `Pending` accounts for yet.
     bytes: usize,
 }

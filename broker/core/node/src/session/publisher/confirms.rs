@@ -15,7 +15,7 @@ use leveret_queue::Message;
 use leveret_storage::Location;
 
 pub(in crate::session) use self::by_group::GroupScan;
-use super::{InSession, Mark};
+use super::{Mark, Parts};
 use crate::InFlightBudget;
 use crate::clients::pending_reply::PendingReply;
 use crate::session::bulk_window::InFlight;
@@ -39,7 +39,7 @@ pub struct Pending {
     /// The journal record that must be durable; `Location::ZERO` if there is none.
     pub at: Location,
     /// The replicated parts of the batch that must be committed.
-    pub sessions: Vec<InSession>,
+    pub sessions: Parts,
     /// The direct replies that other nodes must answer.
     pub replies: Vec<SentReply>,
     /// The channel number.
@@ -194,6 +194,7 @@ impl Confirms {
 mod tests {
     use leveret_replication::session::Refused;
 
+    use super::super::InSession;
     use super::*;
     use crate::Taken;
     use crate::clients::pending_reply::{Answer, Question};
@@ -201,7 +202,7 @@ mod tests {
     fn pending(at: Location, tag: u64) -> Pending {
         Pending {
             at,
-            sessions: Vec::new(),
+            sessions: Parts::new(),
             replies: Vec::new(),
             channel: 1,
             generation: 1,
@@ -301,7 +302,7 @@ mod tests {
             refused: Refused::default(),
         });
         confirms.push(Pending {
-            sessions: sessions.to_vec(),
+            sessions: sessions.into(),
             ..pending(Location::ZERO, 1)
         });
         assert_eq!(confirms.waits_for(), None);
@@ -333,7 +334,7 @@ mod tests {
         // Operation 1 is another channel's, and operation 2 needs no confirm.
         part.refused.lock().extend([4, 0, 1, 2]);
         let mut pending = Pending {
-            sessions: vec![part],
+            sessions: [part].into(),
             nacks: vec![7],
             ..pending(Location::ZERO, 7)
         };

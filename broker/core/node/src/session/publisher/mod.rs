@@ -19,7 +19,7 @@ use crate::clients::outbox::Outbox;
 use crate::{Base, Queues};
 
 pub(crate) use batch::{Batch, ENTRY_BYTES_MAX};
-pub use batch::{Confirmed, InSession, Mark};
+pub use batch::{Confirmed, InSession, Mark, Parts};
 pub(super) use confirms::GroupScan;
 pub use confirms::{Confirms, Pending, SentReply};
 pub(crate) use pacing::{PAUSE_MS_MAX, Pacing};

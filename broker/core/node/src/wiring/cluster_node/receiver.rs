@@ -173,7 +173,9 @@ impl<'a> Receiver<'a> {
             FromLeader::Committed { .. } => Some(sequence::COMMITS),
             FromLeader::Deliver { items } => {
                 let session = self.parts.groups.session(frame.header.group.into())?;
-                session.queue_of_consumer(items.first()?.0)
+                let mut queues = items.iter().map(|(key, _)| session.queue_of_consumer(*key));
+                let first = queues.next()?;
+                first.filter(|_| queues.all(|queue| queue == first))
             }
             _ => None,
         }

@@ -21,6 +21,7 @@ mod pack;
 mod tests;
 mod unpack;
 
+pub(crate) use self::pack::is_never_packed;
 pub use self::pack::{Packed, Packer, Packing, encode_bodies};
 pub use self::unpack::{References, Unpacked, Unpacker};
 

@@ -58,6 +58,12 @@ impl Packing {
     }
 }
 
+/// Whether a message is sent in full, unless it is from a stream.
+pub(crate) fn is_never_packed(message: &Message) -> bool {
+    let bytes = message.encoded_len();
+    bytes < REPEATED_BYTES_MIN || bytes < MESSAGE_BYTES_MIN && message.slots() <= 1
+}
+
 /// The messages of a reply, each with its consumer's key or its request's id.
 fn items(reply: &FromLeader) -> impl Iterator<Item = (u64, &Item)> {
     let (delivered, got) = match reply {

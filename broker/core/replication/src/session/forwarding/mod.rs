@@ -20,7 +20,7 @@ use leveret_queue::{ConsumerSlot, QueueId};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
-pub(super) use self::split::{Split, Watermark};
+pub(super) use self::split::{Split, Watermark, queues_of};
 pub use self::switch::{MovedQueue, SwitchedSession};
 use super::Session;
 use super::state::SessionState;

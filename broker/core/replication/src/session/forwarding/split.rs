@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Forwarding;
 use crate::protocol::{BatchContent, Settlement};
+use crate::session::refusal_cells::RefusalCells;
 use crate::session::state::{Batch, SessionState};
 use crate::session::{Origin, Refused, Session};
 
@@ -71,12 +72,12 @@ pub(in crate::session) struct Split {
     forwarding: Arc<Forwarding>,
     home: GroupId,
     number: u64,
-    refused: Option<Refused>,
+    refused: RefusalCells,
     pub(super) progress: Mutex<Progress>,
 }
 
 /// The queues that a session's entry names.
-fn queues_of(entry: &Bytes) -> Vec<QueueId> {
+pub(in crate::session) fn queues_of(entry: &Bytes) -> Vec<QueueId> {
     let entry = EntryBuf::shared(entry.clone());
     EntryReader::new(&entry).map_or(Vec::new(), |reader| {
         reader.queues().map(|(id, _)| id).collect()
@@ -97,7 +98,7 @@ impl Split {
         home: &Session,
         watermark: &mut Watermark,
         number: u64,
-        refused: Option<Refused>,
+        refused: RefusalCells,
     ) -> Arc<Split> {
         leveret_host::reached("a batch follows its queue to another group");
         debug_assert!(
@@ -124,9 +125,9 @@ impl Split {
         Arc::clone(self)
     }
 
-    /// The submitter's cell for refusals.
-    pub fn refused(&self) -> Option<&Refused> {
-        self.refused.as_ref()
+    /// The submitters' cells for refusals.
+    pub fn refused(&self) -> &RefusalCells {
+        &self.refused
     }
 
     /// Records the outcome of a part. The caller holds no session's lock.
@@ -155,9 +156,7 @@ impl Split {
             }
             return submitting.commit_part(Vec::new());
         }
-        if let Some(cell) = &self.refused {
-            *cell.lock() = refused.into_iter().collect();
-        }
+        self.refused.fill(refused);
         let mut inner = home.inner.lock();
         inner.watermark.unfinished.remove(&self.number);
         let waiting = std::mem::take(&mut inner.watermark.waiting);
@@ -223,13 +222,10 @@ impl Session {
     /// Whether a submission names a queue that has left this session's group.
     pub(in crate::session) fn names_departed(
         &self,
-        entry: Option<&Bytes>,
+        targets: impl Iterator<Item = QueueId>,
         settles: &[SettleRange],
     ) -> bool {
-        let mut queues = entry
-            .into_iter()
-            .flat_map(queues_of)
-            .chain(settles.iter().map(|settle| settle.queue));
+        let mut queues = targets.chain(settles.iter().map(|settle| settle.queue));
         let table = self.forwarding.table.read();
         queues.any(|queue| {
             table
@@ -254,11 +250,16 @@ impl Session {
             Some(split) => split.add_part(),
             None => {
                 let placeholder = Batch {
-                    notify,
+                    notify: notify.into_iter().collect(),
                     ..Batch::unobserved(Vec::new(), BatchContent::Empty)
                 };
                 let number = inner.push_batch(placeholder, false);
-                Split::new(self, &mut inner.watermark, number, refused.cloned())
+                Split::new(
+                    self,
+                    &mut inner.watermark,
+                    number,
+                    RefusalCells::of(refused),
+                )
             }
         };
         self.pump(inner);

@@ -15,7 +15,7 @@ use crate::leader::uses_queue;
 use crate::protocol::{BatchContent, SettleMode, Settlement, ToLeader};
 use crate::session::Session;
 use crate::session::consumer::{Consumer, Unacked};
-use crate::session::state::{Batch, PendingRequest, SessionState};
+use crate::session::state::{Batch, PendingRequest, SessionState, Settles};
 
 /// A queue that has changed its group.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +68,7 @@ impl Forwarding {
         } in sessions
         {
             let mut inner = session.inner.lock();
+            inner.close_batch();
             (inner.switches, inner.leader) = (*switches, None);
             inner.has_departures |= moved.iter().any(|queue| queue.source == session.group);
             inner.send_queue.clear();
@@ -195,7 +196,7 @@ impl Session {
                 self,
                 &mut inner.watermark,
                 batch.number,
-                batch.refused.take(),
+                std::mem::take(&mut batch.refused),
             )
         };
         let split = Arc::clone(batch.split.get_or_insert_with(new));
@@ -216,7 +217,7 @@ impl Session {
                 _ if content.only_queue().is_some_and(is_here) => content.clone(),
                 _ => BatchContent::Empty,
             };
-            let settles = settles
+            let settles: Settles = settles
                 .extract_if(.., |settle| is_here(settle.queue))
                 .collect();
             if group == self.group {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 
 use super::{EntryBuilder, SLOTS_MAX, Slot};
 use crate::entry::keys::{KeyAction, KeyRecord};
@@ -56,7 +57,7 @@ impl EntryBuilder {
             seq_first: if restores == 0 { 0 } else { position },
             has_default_priority: false,
         });
-        let mut slots: Vec<Slot> = slots.collect();
+        let mut slots: SmallVec<Slot, 1> = slots.collect();
         if slots.len() > SLOTS_MAX {
             return Err(EntryError::Malformed(2));
         }

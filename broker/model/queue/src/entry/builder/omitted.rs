@@ -73,12 +73,12 @@ impl EntryBuilder {
 
     /// Appends the bytes that [`EntryBuilder::finish`] would return.
     pub(crate) fn finish_into(mut self, out: &mut Vec<u8>) {
-        let (omitted, start) = (self.omitted.take(), out.len());
-        let entry = self.finish(None);
-        let Some(omitted) = omitted else {
-            return out.extend_from_slice(&entry);
+        let start = out.len();
+        self.complete();
+        let Some(omitted) = self.omitted else {
+            return out.extend_from_slice(&self.buf);
         };
-        join(&entry, &omitted, out);
+        join(&self.buf, &omitted, out);
         lengthen(out, start + TABLE_AT, &omitted);
     }
 }

@@ -4,7 +4,8 @@
 use leveret_cluster::GroupId;
 use leveret_storage::Location;
 
-use super::{Confirms, InSession, Mark, Pending};
+use super::{Confirms, Pending};
+use crate::session::publisher::{InSession, Mark};
 
 /// The state of one pass over the unconfirmed batches.
 #[derive(Default)]
@@ -25,7 +26,7 @@ impl Confirms {
         let mut push = |channel, generation, first, tag| {
             self.push(Pending {
                 at: Location::ZERO,
-                sessions: vec![part.clone()],
+                sessions: [part.clone()].into(),
                 replies: Vec::new(),
                 channel,
                 generation,
