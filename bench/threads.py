@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures the processor time of each serial part of a node for one message, and prints the ceilings that follow as a Markdown table.
 
-A serial part is a thread, a lock or a peer connection: it uses one core at a time. The ceilings are a model. They assume that the cost of a
-message stays the same on a larger host, and leave out the disk and the network. Build first: `bench/measure build`.
+A serial part is a thread, a lock or a peer connection: it uses one core at a time. Its ceiling is the rate at which it would fill that core.
+The ceilings assume that the cost of a message stays the same on a larger host, and leave out the disk and the network. Build first: `bench/measure build`.
 """
 
 import argparse
@@ -35,11 +35,12 @@ TITLES = {
 }
 OTHER = "other thread"
 SERIAL = (*dict.fromkeys(TITLES.values()), OTHER)
-COLUMNS = (TOTAL, *SERIAL, "model: messages/s", "model: busy cores")
+COLUMNS = (TOTAL, *SERIAL)
 # These threads exist several times, and share their work.
 PARALLEL = ("leveret", "reader")
 QUEUES = 64
-HOST_CORES = 32
+# A part that takes less for a message, in µs, has no ceiling that matters.
+COST_MIN = 0.01
 
 
 class Load(NamedTuple):
@@ -103,23 +104,26 @@ def measure(options: argparse.Namespace, load: Load) -> dict[str, float]:
             nodes = list(zip(broker.nodes, broker.metrics, strict=True)) if isinstance(broker, Three) else [(broker, Api(port, None))]
             if isinstance(broker, Three):
                 balance_leaders(broker.nodes)
-            before = [times_of(node.pid(), metrics) for node, metrics in nodes]
             flags = f"--producers {QUEUES} --consumers {QUEUES} --queues {QUEUES} --confirm-window 1000 --ack-every 100 --prefetch 1000 --quiet"
             flags += f" --size {load.size} --messages {load.messages}" + " --persistent --durable" * load.is_durable
-            subprocess.run([options.bench, "run", "--uri", ",".join(node.url() for node, _ in nodes), *flags.split()], check=True, stdout=sys.stderr)
+            command = [options.bench, "run", "--uri", ",".join(node.url() for node, _ in nodes), *flags.split()]
+            # A new node pays for fresh pages of memory and of its segments, so the first run is a warm-up.
+            subprocess.run(command, check=True, stdout=sys.stderr)
+            before = [times_of(node.pid(), metrics) for node, metrics in nodes]
+            subprocess.run(command, check=True, stdout=sys.stderr)
             used = [times_of(node.pid(), metrics) - start for (node, metrics), start in zip(nodes, before, strict=True)]
     return costs_of(used, load.messages)
 
 
-def ceiling(costs: dict[str, float]) -> tuple[float, float, str]:
-    """The rate at which the first part of a host with `HOST_CORES` is saturated, the cores that are then busy on each node, and that part."""
-    cost, title = max((costs[TOTAL] / HOST_CORES, "all cores"), *((costs[title], title) for title in SERIAL))
-    return 1e6 / cost, costs[TOTAL] / cost, title
+def ceiling(cost: float, size: int) -> str:
+    """The messages and bytes a second that fill one core, if a message of `size` bytes takes `cost` µs."""
+    if cost < COST_MIN:
+        return ""
+    return f"{float(f'{1 / cost:.2g}'):g} M/s, {float(f'{size / cost / 1e3:.2g}'):g} GB/s"
 
 
-def cells(costs: dict[str, float]) -> list[str]:
-    rate, cores, title = ceiling(costs)
-    return [*(f"{costs[name]:.2f} µs" for name in (TOTAL, *SERIAL)), f"{float(f'{rate:.2g}'):,.0f}", f"{cores:.0f} of {HOST_CORES} ({title})"]
+def cells(costs: dict[str, float], load: Load) -> list[str]:
+    return [f"{costs[TOTAL]:.2f} µs", *(ceiling(costs[name], load.size) for name in SERIAL)]
 
 
 def main() -> None:
@@ -131,7 +135,7 @@ def main() -> None:
     options = parser.parse_args()
     print("| load |", " | ".join(COLUMNS), "|\n|---" + "|--:" * len(COLUMNS) + "|")
     for load in LOADS:
-        print("|", " | ".join([load.title, *cells(measure(options, load))]), "|", flush=True)
+        print("|", " | ".join([load.title, *cells(measure(options, load), load)]), "|", flush=True)
 
 
 if __name__ == "__main__":

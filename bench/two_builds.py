@@ -19,16 +19,22 @@ sys.path[:0] = [str(ROOT), str(ROOT / "tests"), str(ROOT / "tests/spec")]
 from harness.paths import TARGET  # noqa: E402
 
 from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, LEVERET, ONE_WORKER, PLAIN_PEERS, WITH_TLS, Broker, Variant  # noqa: E402
+from bench.figures.calls import CALL_BYTES  # noqa: E402
 from bench.figures.probes import Probe, Trial, dead_letters, timed  # noqa: E402
 from bench.figures.sections import ACKED, COMMITS, CPU, DURABLE, QUORUM, Figure, rate, transactions  # noqa: E402
+
+
+def calls(callers: int, flags: str = "") -> Probe:
+    return timed(f"rpc --size {CALL_BYTES} --callers {callers} --servers {min(callers, 4)} {flags}", 1.25)
+
 
 RATE, CALLS = rate("rate_per_s"), rate("rate_per_s", "calls/s")
 LOADS: dict[str, tuple[Probe, Figure]] = {
     # This is first, because a node slows its background checks only some time after a load.
     "idle": (lambda trial: {"cores": trial.broker.busy_cores(3)}, Figure("% of a core", "cores", 100)),
-    "1 caller": (timed("rpc", 1.25), CALLS),
-    "32 callers": (timed("rpc --callers 32 --servers 4", 1.25), CALLS),
-    "200 callers": (timed("rpc --callers 200 --servers 4", 1.25), CALLS),
+    "1 caller": (calls(1), CALLS),
+    "32 callers": (calls(32), CALLS),
+    "200 callers": (calls(200), CALLS),
     "sparse calls": (timed("rpc --handler-ms 20", 3), CPU),
     "non-durable, 16 B": (timed(f"run --size 16 --under-way 20000 {ACKED}", 1.25), RATE),
     "durable, 1 KiB": (timed(f"run --size 1024 {DURABLE} --confirm-window 1000", 1.25), RATE),
@@ -38,12 +44,13 @@ LOADS: dict[str, tuple[Probe, Figure]] = {
     "32 workers, one group": (transactions(32, targets=0), COMMITS),
     "1 worker, three groups": (transactions(1), COMMITS),
     "32 workers, three groups": (transactions(32), COMMITS),
-    "32 durable callers": (timed(f"rpc --callers 32 --servers 4 {QUORUM}", 1.25), CALLS),
-    "200 durable callers": (timed(f"rpc --callers 200 --servers 4 {QUORUM}", 1.25), CALLS),
+    "1 durable caller": (calls(1, QUORUM), CALLS),
+    "32 durable callers": (calls(32, QUORUM), CALLS),
+    "200 durable callers": (calls(200, QUORUM), CALLS),
     "cost of durable, 1 KiB": (timed(f"run --size 1024 {DURABLE} --confirm-window 1000", 1.25), CPU),
     "cost of durable, 1 MiB": (timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 1.25), CPU),
-    "cost of 1 caller": (timed("rpc", 1.25), CPU),
-    "cost of 32 callers": (timed("rpc --callers 32 --servers 4", 1.25), CPU),
+    "cost of 1 caller": (calls(1), CPU),
+    "cost of 32 callers": (calls(32), CPU),
 }
 
 

@@ -14,6 +14,7 @@ from harness.cluster import Cluster, ctl
 from harness.paths import ROOT
 from harness.programs import provide
 from harness.servers import Leveret, RabbitMQ, Server, free_port
+from harness.slow_disk import slow_syncs
 
 LEVERET, RABBITMQ, MIRRORED = "Leveret", "RabbitMQ 4.2", "RabbitMQ 3.10"
 LAVINMQ = "LavinMQ"
@@ -33,12 +34,15 @@ class Variant:
     workers: int | None = None
     has_tls: bool = False
     has_plain_peers: bool = False
+    # The time that each fsync takes longer.
+    sync_delay_ms: int = 0
 
 
 DEFAULTS = Variant()
 ONE_WORKER = Variant("1 worker", 1)
 FOUR_WORKERS = Variant("4 workers", 4)
 WITH_TLS = Variant("1 worker, TLS", 1, has_tls=True)
+SLOW_DISK = Variant("10 ms for an fsync", sync_delay_ms=10)
 PLAIN_PEERS = Variant("1 worker, plain between nodes", 1, has_plain_peers=True)
 
 
@@ -161,6 +165,10 @@ class Broker:
         if self.variant.has_tls:
             authority = Authority(folder / "authority", "bench")
             self.tls_uris = [f"amqps://127.0.0.1:{port}?cacertfile={authority.pem}" for port in use_tls(self.nodes, authority)]
+        if self.variant.sync_delay_ms:
+            set_delay = slow_syncs(self.nodes, folder)
+            for node in self.nodes:
+                set_delay(node, self.variant.sync_delay_ms)
         for node in self.nodes:
             node.settings.update(self.plugin_settings())
             if self.variant.has_plain_peers:

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 
 from bench import threads
 from bench.figures import keys, scale, sustained
-from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, MIRRORED, ONE_WORKER, RABBITMQ, WITH_TLS, Variant
+from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, MIRRORED, ONE_WORKER, RABBITMQ, SLOW_DISK, WITH_TLS, Variant
+from bench.figures.calls import CALL_BYTES, beside_floor, beside_syncs
 from bench.figures.probes import Probe, Report, cold_stream, command, failover, fleet, idle, oslo_gap, restart, stored_stream, thread_costs, timed
 
 
@@ -18,6 +19,8 @@ class Figure:
     path: str
     factor: float = 1
     more_is_better: bool = False
+    # The figure is the same for all brokers.
+    is_of_machine: bool = False
 
     def read(self, report: Report) -> float:
         *parents, key = self.path.split(".")
@@ -71,7 +74,7 @@ DURABLE = f"{QUORUM} --persistent {ACKED}"
 CPU = Figure("CPU, µs", "broker_cpu_per_million")
 P50, P99 = (Figure(f"{name}, ms", f"end_to_end.{name}_us", 1e-3) for name in ("p50", "p99"))
 MESSAGES = [rate("rate_per_s"), CPU]
-CALLS = [rate("rate_per_s", "calls/s"), CPU, P99]
+CALLS = [rate("rate_per_s", "calls/s"), Figure("floor, calls/s", "floor_per_s", is_of_machine=True), CPU, P50, P99]
 IDLE = [Figure("resident MiB", "resident", 2**-20), Figure("CPU, % of a core", "cores", 100)]
 SECONDS = [Figure("s", "seconds")]
 EACH = Figure("KiB each", "anon_kib_each")
@@ -103,8 +106,8 @@ def bulk(headline: str) -> Load:
 def calls(durability: str, flags: str = "", mixed_headline: str = "") -> tuple[Load, Load, Load, Load]:
     """One caller, 32 callers, sparse calls, and calls beside a bulk load."""
     return (
-        Load(f"{durability} calls, 1 caller", timed(f"rpc {flags}"), CALLS, 3),
-        Load(f"{durability} calls, 32 callers", timed(f"rpc --callers 32 --servers 4 {flags}"), CALLS, 3),
+        Load(f"{durability} calls, 1 caller", beside_floor(1, flags), CALLS, 3),
+        Load(f"{durability} calls, 32 callers", beside_floor(32, flags), CALLS, 3),
         Load(f"{durability} calls, sparse", timed(f"rpc --handler-ms 20 {flags}", 5), [CPU]),
         Load(
             f"{durability} calls beside a bulk load",
@@ -151,6 +154,7 @@ ONE_NODE_MORE = [
 THREE_NODES = [
     Load("idle", idle, IDLE[::-1], 3, headline="three idle nodes, % of a core"),
     MANY_DURABLE_CALLERS,
+    Load("durable calls, 200 callers", beside_floor(200, QUORUM), CALLS, 3),
     MIXED_DURABLE_CALLS,
     bulk("three nodes, 1,000 unconfirmed messages, msg/s"),
 ]
@@ -158,6 +162,7 @@ THREE_NODES_MORE = [
     ONE_DURABLE_CALLER,
     SPARSE_DURABLE_CALLS,
     durable(1),
+    Load("durable, 1 MiB, window 4", timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 3), [rate("rate_per_s")], 3),
     Load(
         "durable, 100 B, window 10, 30 queues",
         timed(f"run --size 100 {DURABLE} --confirm-window 10 --producers 30 --consumers 30 --queues 30", 4),
@@ -172,6 +177,11 @@ THREE_NODES_MORE = [
 MIRRORED_QUEUES = [
     *calls("non-durable"),
     Load("non-durable, 1 KiB, window 1,000", timed(f"run --size 1024 --confirm-window 1000 {ACKED}", 3), MESSAGES),
+]
+DISKS = [
+    Load("non-durable calls, 1 caller", timed("rpc"), [P50, P99], 3),
+    Load("non-durable calls beside 100 durable msg/s", beside_syncs("rpc"), [P50, P99], 3),
+    Load("durable calls, 32 callers", timed(f"rpc --size {CALL_BYTES} --callers 32 --servers 4 {QUORUM}"), [rate("rate_per_s", "calls/s"), P50], 3),
 ]
 BACKLOGS = [
     Load("200,000 durable messages of 1 KiB: fill", command(f"{BACKLOG} --size 1024 {DURABLE} --keep", BACKLOG_MESSAGES), FILL),
@@ -320,6 +330,7 @@ SECTIONS = {
     "three-nodes-more": Section(3, RABBITMQ, THREE_NODES_MORE),
     "variants-one-node": Section(1, None, [MANY_CALLERS, durable(1000)], variants=VARIANTS),
     "variants-three-nodes": Section(3, None, [MANY_CALLERS, MANY_DURABLE_CALLERS, durable(1000)], variants=VARIANTS),
+    "slow-disks": Section(3, None, DISKS, variants=(Variant("this disk"), SLOW_DISK)),
     # latency.py measures this section.
     "latency": Section(1, RABBITMQ, []),
     "mirrored": Section(3, MIRRORED, MIRRORED_QUEUES),

@@ -74,6 +74,9 @@ def comparison(section: Section, outcomes: Outcomes) -> str:
         for index, figure in enumerate(load.figures):
             row = ["" if index else load.title, figure.title, *(cell(of_load.get(variant), figure) for variant in variants)]
             for peer in peers:
+                if figure.is_of_machine:
+                    row += ["", ""]
+                    continue
                 factor = advantage(of_load.get(LEVERET), of_load.get(peer), figure)
                 row += [cell(of_load.get(peer), figure), marked(number(factor), factor) if factor else ""]
             rows.append(row)
@@ -104,10 +107,10 @@ def caption(setup: dict[str, str]) -> str:
 
 def ceilings(outcomes: Outcomes) -> str:
     rows = []
-    for load in THREADS:
+    for load, measured in zip(THREADS, threads.LOADS, strict=True):
         outcome = outcomes.get(load.title, {}).get(LEVERET)
         if isinstance(outcome, dict):
-            rows.append([load.title, *threads.cells({name: median(values) for name, values in outcome.items()})])
+            rows.append([load.title, *threads.cells({name: median(values) for name, values in outcome.items()}, measured)])
         else:
             rows.append([load.title, *[cell(outcome, load.figures[0])] * len(threads.COLUMNS)])
     return table(["load"], threads.COLUMNS, rows)

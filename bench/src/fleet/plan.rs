@@ -69,6 +69,7 @@ fn handshake(uri: &Uri, heartbeat_s: u16) -> Vec<Step> {
     let capabilities = vec![("consumer_cancel_notify".to_owned(), FieldValue::Bool(true))];
     let client = vec![
         text("product", "leveret-bench"),
+        crate::net::oslo_name(),
         ("capabilities".to_owned(), FieldValue::Table(capabilities)),
     ];
     let login = format!("\0{}\0{}", uri.user, uri.password);

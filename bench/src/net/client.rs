@@ -57,6 +57,10 @@ impl Client {
     /// # Errors
     /// No connection, no protocol, or a refusal by the broker.
     pub fn connect(uri: &Uri) -> Result<Client> {
+        Client::connect_with(uri, &client_properties())
+    }
+
+    fn connect_with(uri: &Uri, properties: &Table) -> Result<Client> {
         let mut client = Client {
             stream: Stream::connect(uri, ANSWER_TIMEOUT)?,
             inbox: Vec::new(),
@@ -66,7 +70,7 @@ impl Client {
             frame_max: FRAME_MAX_BYTES as usize,
             server: String::new(),
         };
-        client.handshake(uri)?;
+        client.handshake(uri, properties)?;
         Ok(client)
     }
 
@@ -80,7 +84,19 @@ impl Client {
         Ok(client)
     }
 
-    fn handshake(&mut self, uri: &Uri) -> Result<()> {
+    /// Like [`Client::open`], with a name as oslo.messaging gives it.
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub fn open_as_oslo(uri: &Uri) -> Result<Client> {
+        let mut properties = client_properties();
+        properties.push(oslo_name());
+        let mut client = Client::connect_with(uri, &properties)?;
+        client.open_channel(1)?;
+        Ok(client)
+    }
+
+    fn handshake(&mut self, uri: &Uri, properties: &Table) -> Result<()> {
         self.out.extend_from_slice(PROTOCOL_HEADER);
         self.flush()?;
         let start = self.wait(id::CONNECTION_START)?;
@@ -94,7 +110,7 @@ impl Client {
         self.server = self.server.trim().to_owned();
         let response = format!("\0{}\0{}", uri.user, uri.password);
         MethodWriter::frame(&mut self.out, 0, id::CONNECTION_START_OK, |m| {
-            m.table(&client_properties())
+            m.table(properties)
                 .short("PLAIN")
                 .long(response.as_bytes())
                 .short("en_US")
@@ -412,6 +428,14 @@ pub fn closed(scope: &'static str, mut arguments: Cursor<'_>) -> Result<Error> {
     let code = arguments.u16()?;
     let text = String::from_utf8_lossy(arguments.short()?).into_owned();
     Ok(Error::Closed { scope, code, text })
+}
+
+/// The client property with a connection's name in oslo.messaging's form, `program:pid:uuid`.
+/// Leveret places the queues of such a connection as those of calls.
+pub fn oslo_name() -> (String, FieldValue) {
+    let pid = std::process::id();
+    let name = format!("leveret-bench:{pid}:00000000-0000-4000-8000-{pid:012x}");
+    ("connection_name".into(), FieldValue::Text(name))
 }
 
 fn client_properties() -> Table {

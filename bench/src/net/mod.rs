@@ -6,7 +6,7 @@ mod socket;
 mod stream;
 mod tls;
 
-pub use client::{Client, QueueOptions};
+pub use client::{Client, QueueOptions, oslo_name};
 pub use socket::{Other, ReadOutcome, Socket, other_method};
 pub use stream::Stream;
 pub use tls::TlsOptions;

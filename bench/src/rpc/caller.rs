@@ -47,9 +47,9 @@ impl Caller {
     /// # Errors
     /// The broker refuses.
     pub fn connect(plan: &RpcPlan, n: usize) -> Result<Caller> {
-        let mut sending = Client::open(plan.uri(n))?;
+        let mut sending = Client::open_as_oslo(plan.uri(n))?;
         sending.confirm_select()?;
-        let mut replies = Client::open(plan.uri(n))?;
+        let mut replies = Client::open_as_oslo(plan.uri(n))?;
         replies.declare_queue(&plan.reply_queue(n), &plan.reply_options())?;
         replies.consume(&plan.reply_queue(n), "1", false)?;
         let request = Envelope::new(

@@ -59,7 +59,7 @@ fn call(
     progress: bool,
     on_start: impl FnOnce(),
 ) -> Result<Outcome> {
-    let mut control = Client::open(plan.uri(0))?;
+    let mut control = Client::open_as_oslo(plan.uri(0))?;
     declare(plan, &mut control)?;
     let mut servers = Vec::new();
     // After a signal nothing is called, so it does not matter who is missing.

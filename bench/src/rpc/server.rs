@@ -31,7 +31,9 @@ impl Server {
     /// # Errors
     /// The broker refuses.
     pub fn connect(plan: &RpcPlan, n: usize) -> Result<Server> {
-        let mut listening = Client::open(plan.uri(n))?;
+        // A lone caller then has its server on another node, as most of OpenStack's have.
+        let uri = plan.uri(n + 1);
+        let mut listening = Client::open_as_oslo(uri)?;
         if plan.prefetch > 0 {
             listening.qos(plan.prefetch)?;
         }
@@ -39,7 +41,7 @@ impl Server {
         let frame_max = listening.frame_max;
         let mut sockets = vec![Socket::new(listening)?];
         for _ in 0..plan.reply_connections {
-            let mut client = Client::open(plan.uri(n))?;
+            let mut client = Client::open_as_oslo(uri)?;
             client.confirm_select()?;
             sockets.push(Socket::new(client)?);
         }
