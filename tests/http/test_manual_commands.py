@@ -127,9 +127,11 @@ def test_messages(local, follow):
         channel.basic_publish("", "orders", b"order-4711", pika.BasicProperties(headers={"tenant": "acme"}))
         channel.basic_reject(channel.basic_get("orders")[0].delivery_tag, requeue=False)
         until(lambda: channel.queue_declare("dlq", passive=True).method.message_count, "the dead letter arrives")
-        follow("operate/message-files.md")
+        page = "operate/messages.md"
+        search, export, age = shell_blocks(ROOT / "docs" / page)
+        follow(page, script=export)
         assert take(channel, "parked")[2] == b"order-4711"
-        output = follow("operate/messages.md") + follow("reference/messages.md")
+        output = follow(page, script=search + age) + follow("reference/messages.md")
         assert "order-4711" in output and "Replayed 1 message." in output and '"cursor"' in output
         assert take(channel, "orders")[2] == b"order-4711"
 

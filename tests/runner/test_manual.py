@@ -10,7 +10,7 @@ DOCS = ROOT / "docs"
 def test_only_the_upgrade_page_names_earlier_releases():
     # A table of figures names the build that it has measured.
     figures = re.compile(r"<!-- figures: .*?<!-- end -->", re.DOTALL)
-    pages = [page for page in DOCS.glob("*/*.md") if page.parent.name != "internals"]
+    pages = list(DOCS.glob("*/*.md"))
     versions = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
     release = re.compile(rf"(?<![\w.])({'|'.join(map(re.escape, versions[1:]))})(?!\.?\d)")
     assert [page for page in pages if release.search(figures.sub("", page.read_text()))] == [DOCS / "operate/upgrade.md"]

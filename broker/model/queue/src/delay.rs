@@ -1,4 +1,4 @@
-//! The rules of delayed messages and delayed retry. `docs/internals/delays.md` has the design.
+//! The rules of delayed messages and delayed retry. See `docs/internals/queue-machine.md`.
 
 use crate::{Message, NewMessage, Seq};
 

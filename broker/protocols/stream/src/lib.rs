@@ -2,7 +2,7 @@
 //!
 //! `connection` handles a client's frames with its session. `subscription` builds chunks, and
 //! `writer` turns the session's confirms into publishing ids. The crate does no I/O, and keeps no
-//! state beyond a connection. docs/internals/stream-connections.md has the design.
+//! state beyond a connection. docs/internals/streams.md has the design.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

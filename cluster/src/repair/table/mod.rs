@@ -2,7 +2,7 @@
 //!
 //! Callers gather the facts of one [`Finding`], and carry out the [`Action`] that [`decide`] returns.
 //! The rows do not overlap, so their order has no meaning. A test checks that for every input, and
-//! writes the rows into `docs/internals/repair.md` and `docs/operate/damage.md`.
+//! writes the rows that need an operator into `docs/operate/damage.md`.
 
 mod facts;
 #[cfg(test)]

@@ -20,37 +20,12 @@ fn each_input_matches_exactly_one_row() {
     }
 }
 
-fn finding_of(row: &Row) -> &'static str {
-    let finding = Finding::all().into_iter().find(|it| (row.matches)(*it));
-    match finding.expect("each row has an input") {
-        Finding::Gap(_) => "gap in a log at the start",
-        Finding::UnreadableEntry(_) => "unreadable log entry",
-        Finding::Message(_) => "unreadable message",
-        Finding::Member(_) => "Raft request or election",
-        Finding::Voters(_) => "check of the voters",
-        Finding::Roster(_) => "list of members from a peer",
-    }
-}
-
-fn words_of(action: Action) -> &'static str {
-    match action {
-        Action::Continue => "Continues.",
-        Action::Wait => "Waits, and changes nothing.",
-        Action::Cut => "Cuts its log before the gap, and recovers.",
-        Action::GiveUp => "Replaces the entry with a filler, and records the loss.",
-        Action::Restart => "Exits; its next start cuts the log.",
-        Action::HandOver => "Transfers the leadership to that voter.",
-        Action::Purge => "Purges its log, so that followers get a snapshot.",
-        Action::SetAside => "Records the loss, and sets the message aside.",
-        Action::Refuse => "Refuses the request.",
-        Action::Follow => "Follows, but does not vote.",
-        Action::VoteAboveFloor => "Votes only for candidates that reach the floor.",
-        Action::Vote => "Votes, but starts no election.",
-        Action::Campaign => "Votes and starts elections.",
-        Action::Recover => "Starts to recover.",
-        Action::Inherit => "Records the loss; the group continues from the most recent log.",
-        Action::CatchUp => "Connects to the new members, and catches up.",
-        Action::Rejoin => "Moves its data to `set-aside`, and gets the cluster's.",
+#[test]
+fn each_row_has_an_input() {
+    let findings = Finding::all();
+    for row in ROWS {
+        let is_reached = findings.iter().any(|finding| (row.matches)(*finding));
+        assert!(is_reached, "{}", row.situation);
     }
 }
 
@@ -76,17 +51,11 @@ fn check_page(page: &str, head: &str, rows: &str) {
 }
 
 #[test]
-fn docs_show_the_table() {
-    let (mut all, mut with_operator) = (String::new(), String::new());
-    for row in ROWS {
-        let (finding, action) = (finding_of(row), words_of(row.action));
-        writeln!(all, "| {finding} | {} | {action} |", row.situation).unwrap();
-        for cells in row.operator {
-            writeln!(with_operator, "| {} |", cells.join(" | ")).unwrap();
-        }
+fn docs_show_the_rows_that_need_an_operator() {
+    let mut with_operator = String::new();
+    for cells in ROWS.iter().flat_map(|row| row.operator) {
+        writeln!(with_operator, "| {} |", cells.join(" | ")).unwrap();
     }
-    let head = "| finding | situation | what the node does |";
-    check_page("internals/repair.md", head, &all);
     check_page(
         "operate/damage.md",
         "| situation | what the node does | what you do |",

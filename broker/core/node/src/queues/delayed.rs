@@ -1,7 +1,7 @@
 //! Delayed exchanges: putting a routed message into delay queues, and routing it when it is due.
 //!
 //! A delay queue hands its messages over as dead letters, so they are in their targets before they
-//! leave it. `docs/internals/delays.md` has the design.
+//! leave it. `docs/internals/queue-machine.md` has the design.
 
 use std::borrow::Cow;
 use std::sync::Arc;

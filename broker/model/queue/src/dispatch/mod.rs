@@ -1,7 +1,7 @@
 //! Decides which ready message goes next, and when, in a queue with message keys or a rate.
 //!
 //! The messages stay in the ready list, and this part only chooses among them. Only the leader has
-//! its state, apart from the tokens. `docs/internals/keys.md` has the design.
+//! its state, apart from the tokens. `docs/internals/queue-machine.md` has the design.
 
 mod eligible;
 mod index;

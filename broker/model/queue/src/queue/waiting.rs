@@ -4,7 +4,7 @@
 //! ready consumer, they wait for the broker: for a commit, a read, a slice, a grant of prefetch
 //! slots, a connection that is full for a moment, or a new leader. Expiry and `drop-head` both ask
 //! [`Waiting`], and leave such messages alone for up to [`WAIT_MS_MAX`].
-//! `docs/reference/ready-consumers.md` states the rules; [`crate::consumer`] decides whether one
+//! `docs/clients/ttl.md` states the rules; [`crate::consumer`] decides whether one
 //! consumer is ready.
 
 use super::{Ctx, Queue};

@@ -1,4 +1,4 @@
-//! Damaged data on a running node. See `docs/internals/damage.md`.
+//! Damaged data on a running node. See `docs/internals/repair.md`.
 //!
 //! Every failed read lands in the journal's register. The thread `scrub` takes it from there,
 //! finds the live messages that are affected, and repairs them or sets them aside. A queue whose

@@ -1,5 +1,5 @@
 //! The JSON Lines of export and import, which keep every property and the type of every header.
-//! `docs/operate/message-files.md` describes the format.
+//! `docs/reference/messages.md` describes the format.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
