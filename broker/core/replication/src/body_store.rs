@@ -31,6 +31,7 @@ use crate::damage::ReadFailures;
 use crate::dispatch_rules::DispatchRules;
 use crate::index::IndexStore;
 use crate::reader::Reader;
+use crate::reader::blocks::SharedBlocks;
 use crate::retries::Retries;
 use crate::tenants::Tenants;
 
@@ -69,6 +70,7 @@ pub struct BodyStore {
     retries: Retries,
     dispatch: DispatchRules,
     pub(crate) tenants: Arc<Tenants>,
+    pub(crate) blocks: Arc<SharedBlocks>,
     discards: Mutex<leveret_queue::Discards>,
     pub(crate) reference_warnings: crate::references::ReferenceWarnings,
 }
@@ -148,6 +150,7 @@ impl BodyStore {
             pager_pause: Mutex::new(leveret_host::now()),
             under_way: UnderWay::default().with_budgets(tenants.clone()),
             tenants,
+            blocks: Arc::default(),
             clock: AtomicCell::default(),
             delivery_times: OnceLock::new(),
             pins: Pins::default(),

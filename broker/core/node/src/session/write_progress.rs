@@ -47,7 +47,7 @@ pub struct WriteProgress {
 
 impl WriteProgress {
     /// Bodies of this size and larger are worth sharing. A smaller one is cheaper to copy.
-    pub const SHARED_BYTES_MIN: usize = 16 << 10;
+    pub const SHARED_BYTES_MIN: usize = 4 << 10;
     /// Held bytes at which the broker stops reading from the socket.
     pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
 

@@ -1,12 +1,14 @@
 //! Reads *blocks* for the replay of a stream: its messages in a stretch of the journal, with each
 //! stored chunk as one message.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use leveret_cluster::GroupId;
 use leveret_queue::{Location, Message, QueueId, Run, Seq, read_chunks};
 use leveret_storage::{Journal, RecordHeader};
+use parking_lot::Mutex;
 
 use super::piece::{SHORT_RECORD_BYTES, Wanted};
 use crate::BodyStore;
@@ -42,6 +44,50 @@ pub struct Block {
     pub records: std::ops::Range<Location>,
     /// The size of the records that were read, which can also have messages of other queues.
     pub record_bytes: usize,
+}
+
+/// The latest blocks, for as long as a replay has them. Readers at one position of a stream share
+/// the work of reading and verifying them.
+#[derive(Debug, Default)]
+pub(crate) struct SharedBlocks(Mutex<VecDeque<(BlockKey, Weak<Block>)>>);
+
+/// The stream, the start of the run, the first message and the size of a request.
+type BlockKey = (QueueId, Location, Seq, u64);
+
+impl SharedBlocks {
+    const BLOCKS_MAX: usize = 32;
+
+    fn get(
+        &self,
+        request: &BlockRequest,
+        journal: &Journal,
+        may_block: bool,
+    ) -> Option<Arc<Block>> {
+        let key = (
+            request.stream,
+            request.run.location,
+            request.seq,
+            request.bytes,
+        );
+        let is_wanted = |(known, _): &&(BlockKey, Weak<Block>)| *known == key;
+        let shared = self
+            .0
+            .lock()
+            .iter()
+            .rfind(is_wanted)
+            .and_then(|(_, block)| block.upgrade());
+        if shared.is_some() {
+            leveret_host::reached("two replays share a block");
+            return shared;
+        }
+        let block = Arc::new(request.read(journal, may_block)?);
+        let mut blocks = self.0.lock();
+        if blocks.len() == Self::BLOCKS_MAX {
+            blocks.pop_front();
+        }
+        blocks.push_back((key, Arc::downgrade(&block)));
+        Some(block)
+    }
 }
 
 impl BlockRequest {
@@ -84,8 +130,8 @@ impl BlockRequest {
 
 impl BodyStore {
     /// Reads a block from the page cache. Returns `None` if that needs [`BodyStore::load_block`].
-    pub fn cached_block(&self, request: &BlockRequest) -> Option<Block> {
-        request.read(self.journal(), false)
+    pub fn cached_block(&self, request: &BlockRequest) -> Option<Arc<Block>> {
+        self.blocks.get(request, self.journal(), false)
     }
 
     /// Like [`BodyStore::cached_block`], but on a reader thread. The thread sets `is_claimed`. If
@@ -94,12 +140,13 @@ impl BodyStore {
         &self,
         request: BlockRequest,
         is_claimed: Arc<AtomicBool>,
-        done: impl FnOnce(Option<Block>) + Send + 'static,
+        done: impl FnOnce(Option<Arc<Block>>) + Send + 'static,
     ) {
         let journal = Arc::clone(self.journal());
+        let blocks = Arc::clone(&self.blocks);
         let read = move || {
             if !is_claimed.swap(true, Ordering::AcqRel) {
-                done(request.read(&journal, false));
+                done(blocks.get(&request, &journal, false));
             }
         };
         self.reader.spawn_read(Box::new(read));
@@ -109,10 +156,11 @@ impl BodyStore {
     pub fn load_block(
         &self,
         request: BlockRequest,
-        done: impl FnOnce(Option<Block>) + Send + 'static,
+        done: impl FnOnce(Option<Arc<Block>>) + Send + 'static,
     ) {
         let journal = Arc::clone(self.journal());
-        let read = move || done(request.read(&journal, true));
+        let blocks = Arc::clone(&self.blocks);
+        let read = move || done(blocks.get(&request, &journal, true));
         self.reader.spawn_read(Box::new(read));
     }
 

@@ -35,10 +35,10 @@ const RECORD_BYTES_PER_BYTE: usize = 8;
 const BALANCE_MAX: usize = 512 << 10;
 
 /// The result of a read on a reader thread.
-type Load = Arc<Mutex<Poll<Option<Block>>>>;
+type Load = Arc<Mutex<Poll<Option<Arc<Block>>>>>;
 
 /// Returns a pending read, and the function that completes it and wakes the connection.
-fn new_load(client: &ClientSession) -> (Load, impl FnOnce(Option<Block>) + Send + use<>) {
+fn new_load(client: &ClientSession) -> (Load, impl FnOnce(Option<Arc<Block>>) + Send + use<>) {
     let load = Arc::new(Mutex::new(Poll::Pending));
     let result = Arc::downgrade(&load);
     let outbox = Arc::clone(&client.outbox);
@@ -77,6 +77,8 @@ impl Drop for Counted {
 struct Current {
     /// The number and the record after its last message.
     end: (Seq, Location),
+    /// Other replays find the block while it is held.
+    _block: Arc<Block>,
     _counted: Counted,
 }
 
@@ -92,7 +94,7 @@ struct Following {
 
 impl Following {
     /// The block; `None` if it was not cached, or if no thread has begun to read it.
-    fn take(&self) -> Poll<Option<Block>> {
+    fn take(&self) -> Poll<Option<Arc<Block>>> {
         if self.is_claimed.swap(true, Ordering::AcqRel) {
             std::mem::replace(&mut *self.load.lock(), Poll::Pending)
         } else {
@@ -216,7 +218,7 @@ impl Replay {
         })
     }
 
-    fn read(&mut self, client: &ClientSession) -> Poll<Option<Block>> {
+    fn read(&mut self, client: &ClientSession) -> Poll<Option<Arc<Block>>> {
         let Some(request) = self.request(self.seqs.end, self.position, client) else {
             return Poll::Ready(None);
         };
@@ -235,8 +237,8 @@ impl Replay {
     }
 
     /// Makes `block` the current one.
-    fn begin(&mut self, block: Block, client: &ClientSession) -> Option<Vec<(Seq, Message)>> {
-        let Range { start, end } = block.records;
+    fn begin(&mut self, block: Arc<Block>, client: &ClientSession) -> Option<Vec<(Seq, Message)>> {
+        let Range { start, end } = block.records.clone();
         let message_bytes = block
             .messages
             .iter()
@@ -277,11 +279,13 @@ impl Replay {
             store.load_cached_block(request, is_claimed, complete);
         }
         self.position = start;
+        let messages = block.messages.clone();
         self.current = Some(Current {
             end: (last_seq + 1, end),
+            _block: block,
             _counted: Counted::new(bytes, node_bytes),
         });
-        Some(block.messages)
+        Some(messages)
     }
 }
 
