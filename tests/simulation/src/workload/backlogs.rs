@@ -259,6 +259,8 @@ impl Backlogs {
             Ok(bytes) => bytes,
             Err(error) => return cx.world.fail("a backlog cannot be published", error),
         };
+        // The journals preallocate for the backlog, and that would raise an alarm on a small disk.
+        cx.world.sleep(SETTLE_MS).await;
         for count in &counts[1..] {
             self.move_on_small_disks(cx, *count, bytes).await;
         }
