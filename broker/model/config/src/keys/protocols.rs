@@ -241,7 +241,8 @@ const MQTT: &[KeySpec] = keys! {
          empty session ends after a day, and one that has messages stays.";
     "mqtt.mailbox_soft_limit" = "200",
         Int(0, U32, "messages", |c, n| c.protocols.mqtt.mailbox_soft_limit = n as u32),
-        "Messages that may wait for a slow QoS 0 subscriber with a clean session; 0 is unlimited.";
+        "Messages that may wait for a slow QoS 0 subscriber with a clean session. It is raised \
+         to at least 100,000, and 0 is unlimited.";
     "mqtt.max_packet_size_unauthenticated" = "65536", Bytes(1, PACKET_BYTES_MAX, |c, n| {
         c.protocols.mqtt.max_packet_size_unauthenticated = n as u32;
     }), "The largest CONNECT packet.";
