@@ -529,7 +529,7 @@ fn claimed() -> (Group, SessionId) {
 #[test]
 fn leader_with_lagging_metadata_does_not_serve_a_removed_queue() {
     let (mut group, session) = claimed();
-    group.group.remove(EXPIRING);
+    group.group.remove(EXPIRING, NOW_MS);
     group.commit();
     group.leads(&[2]);
     group.claims(session, 0, Vec::new());
@@ -1286,7 +1286,7 @@ fn next_leader_does_not_serve_an_unused_queue_whose_delete_is_in_flight() {
         group.hears(client, declare);
         assert_eq!(told_of_delete(&group), []);
         assert_eq!(next_step(&group), DeleteStep::Propose);
-        group.group.remove(queue);
+        group.group.remove(queue, NOW_MS);
         assert!(group.group.delete_finished(queue, NOW_MS));
         assert_eq!(told_of_delete(&group), [(false, 0)]);
     }
@@ -1347,7 +1347,7 @@ fn next_leader_makes_no_dead_letter_in_a_queue_that_is_being_deleted() {
 #[test]
 fn declare_of_a_deleted_queue_waits_until_all_nodes_know() {
     let (group, session) = claimed();
-    group.group.remove(EXPIRING);
+    group.group.remove(EXPIRING, NOW_MS);
     let (request, queue, touch) = (1, EXPIRING, true);
     let declare = ToLeader::Counts {
         request,
@@ -1416,7 +1416,7 @@ fn publishes_are_refused_during_and_after_a_conditional_delete() {
         group.group.retry_delete(QUEUE);
         assert_eq!(*group.world.unused.lock(), [QUEUE, QUEUE]);
         assert_eq!(told_of_delete(&group), []);
-        group.group.remove(QUEUE);
+        group.group.remove(QUEUE, NOW_MS);
         assert!(group.group.delete_finished(QUEUE, NOW_MS));
         assert_eq!(told_of_delete(&group), [(true, 0)]);
         group.publishes(publisher, 3);
@@ -1435,7 +1435,7 @@ fn publishes_are_refused_during_and_after_a_conditional_delete() {
 #[test]
 fn publish_that_meets_an_unconditional_delete_is_confirmed() {
     let (mut group, publisher) = claimed();
-    group.group.remove(QUEUE);
+    group.group.remove(QUEUE, NOW_MS);
     group.publishes(publisher, 1);
     group.commit();
     group.leads(&[]);
@@ -1481,7 +1481,7 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
         group.commit();
         assert_eq!(refused_batches(&group), [1]);
         assert!(group.world.told.lock().is_empty());
-        group.group.remove(QUEUE);
+        group.group.remove(QUEUE, NOW_MS);
         group.group.delete_finished(QUEUE, NOW_MS);
         group.commit();
         assert_eq!((group.last_number(publisher), group.messages()), (1, 0));
@@ -1528,7 +1528,7 @@ fn no_consumer_attaches_during_a_delete_if_unused() {
     group.consumes(other, 7, QUEUE);
     assert_eq!(group.messages(), 1);
     assert_eq!(group.delivered(), []);
-    group.group.remove(QUEUE);
+    group.group.remove(QUEUE, NOW_MS);
     group.group.delete_finished(QUEUE, NOW_MS);
     let told = std::mem::take(&mut *group.world.told.lock());
     let is_gone = |down: &FromLeader| matches!(down, FromLeader::Ended { request: 7 });
@@ -1786,7 +1786,7 @@ fn session_forgets_the_gets_of_a_deleted_queue() {
     };
     group.hears(session, attach_request(1, attach));
     group.world.told.lock().clear();
-    group.group.remove(QUEUE);
+    group.group.remove(QUEUE, NOW_MS);
     let told = group.world.told.lock();
     let gone = |down: &FromLeader| matches!(down, FromLeader::Cancelled { key: 1 });
     assert!(told.iter().any(|(_, down)| gone(down)), "{told:?}");

@@ -116,6 +116,8 @@ features! {
         KeptMessages = 10,
         /// A transaction commits in one group, which forwards its other parts.
         AtomicTransactions = 10,
+        /// The task of a job on messages has its last batch as one string.
+        BatchAsText = 10,
         /// A shovel that waits for confirms keeps a message that reaches no queue.
         KeptByShovels = 10,
         /// A restored stream continues far above its last offset, also if it has messages.

@@ -40,7 +40,8 @@ fn structure(text: &[u8]) -> impl Iterator<Item = (usize, u8)> {
         let (at, byte) = (next, *text.get(next)?);
         next += 1;
         while byte == b'"' && next < text.len() {
-            next += 1;
+            let special = memchr::memchr2(b'"', b'\\', &text[next..]);
+            next = special.map_or(text.len(), |offset| next + offset + 1);
             match text[next - 1] {
                 b'"' => break,
                 b'\\' => next += 1,

@@ -120,7 +120,7 @@ impl MetadataLog {
             self.base.bodies.retries().set(queue.id.0, None);
             self.base.bodies.retries().set_resending(queue.id.0, false);
             if let Some(group) = self.queues.group_handle(queue.group) {
-                group.remove(queue.id.0, follow_up);
+                group.remove(queue.id.0, now_ms, follow_up);
             }
             if let Some(cluster) = self.cluster() {
                 cluster.groups.forget_moved(queue.id.0);

@@ -262,10 +262,10 @@ impl GroupHandle<'_> {
         }
     }
 
-    pub(crate) fn remove(self, queue: QueueId, follow_up: &mut FollowUp) {
+    pub(crate) fn remove(self, queue: QueueId, now_ms: u64, follow_up: &mut FollowUp) {
         match self {
             Self::Local(_, group) => follow_up.merge(group.remove(queue).1),
-            Self::Replicated(group) => group.replica().remove(queue),
+            Self::Replicated(group) => group.replica().remove(queue, now_ms),
         }
     }
 }

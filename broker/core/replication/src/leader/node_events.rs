@@ -37,7 +37,7 @@ impl ReplicatedGroup {
     }
 
     /// Removes a queue that was deleted from the metadata.
-    pub fn remove(&self, id: QueueId) {
+    pub fn remove(&self, id: QueueId, now_ms: u64) {
         let mut guard = self.state.lock_queue("delete", id);
         let state = &mut *guard;
         state.accounts.remove(id);
@@ -58,9 +58,10 @@ impl ReplicatedGroup {
             if removed.is_some() || state.replica.queue(id).is_some() {
                 // Collect first, so that the queue's earlier settles and publishes precede the
                 // removal in the log.
-                self.collect_effects(leading, 0);
+                self.collect_effects(leading, now_ms);
                 leading.batch.remove(id);
-                leading.propose_now();
+                // No client waits for this entry, whose fsync would delay the next delete.
+                leading.propose_soon(now_ms);
             }
         }
         self.unlock_and_flush(guard, 0);

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_audit::{Origin, Pending};
+use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{Receipt, Seq};
 use leveret_topology::{QueueInfo, QueueType, Refusal};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
 
 use super::access::SavedCaller;
 use super::jobs::{Order, STALL_TIMEOUT, Status};
@@ -62,9 +63,20 @@ pub(super) struct Progress {
     /// The matches that are left, or `None` until all are checked.
     left: Option<u64>,
     /// The numbers and sizes of the last batch, which is copied and may still be in the source.
+    #[serde(deserialize_with = "list_or_its_text")]
     removals: Vec<(Seq, u32)>,
     /// Another node has run the job before, and may still resend a batch.
     pub has_changed_nodes: bool,
+}
+
+fn list_or_its_text<'de, D: Deserializer<'de>>(
+    input: D,
+) -> std::result::Result<Vec<(Seq, u32)>, D::Error> {
+    let list = match Value::deserialize(input)? {
+        Value::String(text) => serde_json::from_str(&text),
+        list => serde_json::from_value(list),
+    };
+    list.map_err(serde::de::Error::custom)
 }
 
 impl Default for Progress {
@@ -169,8 +181,13 @@ impl Job {
             status,
             progress: progress.clone(),
         };
+        let mut saved = json!(saved);
+        if ClusterFeature::BatchAsText.is_on(&self.tools.base) {
+            // Each node parses, checks and copies the task. A list would be 3,000 values.
+            saved["progress"]["removals"] = saved["progress"]["removals"].to_string().into();
+        }
         self.tools
-            .change_task(task_name(self.plan.number), revision, Some(json!(saved)))
+            .change_task(task_name(self.plan.number), revision, Some(saved))
     }
 
     /// Gives the job a task, unless it has one or needs none.

@@ -121,7 +121,8 @@ pub(super) fn encode(found: &Found) -> String {
     {
         line["original"] = STANDARD.encode(original).into();
     }
-    line.to_string()
+    // `Value::to_string` takes several times as long, because it writes through a formatter.
+    serde_json::to_string(&line).unwrap_or_default()
 }
 
 fn decode_base64(value: &Value) -> Option<Vec<u8>> {
