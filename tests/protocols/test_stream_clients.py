@@ -219,6 +219,7 @@ def haproxy(nodes, port, folder):
 def test_workers_behind_haproxy(libraries, binary, tmp_path, advertised):
     applications, port = Applications(libraries), free_port()
     settings = {"stream.advertised_host": "127.0.0.1", "stream.advertised_port": port} if advertised == "haproxy" else {}
+    settings["leveret.proxy_protocol.trusted.1"] = "127.0.0.1"
     with three_nodes(binary, tmp_path, settings) as nodes, haproxy(nodes, port, tmp_path):
         applications.declare(nodes[0])
         applications.resume(port)

@@ -105,7 +105,7 @@ impl Endpoint {
                     let service = service.clone();
                     async move {
                         let _slot = accepted.slot;
-                        service.serve(accepted.stream, accepted.peer).await;
+                        service.serve(accepted.stream, accepted.origin.peer).await;
                     }
                 })
             });

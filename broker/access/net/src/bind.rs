@@ -25,7 +25,7 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// Listens on `address`: on each address of a name, on every interface for a port alone.
+/// Listens on `address`: on each address of a name, on every interface for a port alone or `::`.
 ///
 /// # Errors
 /// [`BindError`].
@@ -35,7 +35,9 @@ pub async fn listen(
 ) -> Result<Vec<TcpListener>, BindError> {
     let port = address.port;
     let bound = match &address.host {
-        ListenHost::All => bind_all(port, options).map(|socket| vec![socket]),
+        ListenHost::All | ListenHost::Ip(IpAddr::V6(Ipv6Addr::UNSPECIFIED)) => {
+            bind_all(port, options).map(|socket| vec![socket])
+        }
         ListenHost::Ip(ip) => bind_one(SocketAddr::new(*ip, port), options).map(|s| vec![s]),
         ListenHost::Name(name) => bind_name(name, port, options).await,
     };

@@ -19,6 +19,7 @@ mod descriptors;
 mod gate;
 mod listeners;
 mod locality;
+mod preface;
 pub mod proxy;
 mod stats;
 mod stream;
@@ -31,6 +32,7 @@ pub use descriptors::{connections_at_hard_limit, for_connections as descriptors_
 pub use gate::{FailedHandshakes, Full, Gate};
 pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};
 pub use locality::Locality;
+pub use preface::{HealthCheck, Origin};
 pub use stats::{ConnectionLimit, ConnectionSlot, Counters};
 pub use stream::Stream;
 pub use work_tracker::{Work, WorkTracker};

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use crate::bind::{BindError, listen, set_options};
 use crate::gate::Gate;
 use crate::locality::Locality;
+use crate::preface::{HealthCheck, Origin};
 use crate::proxy::{self, canonical};
 use crate::stats::{ConnectionLimit, ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
@@ -27,12 +28,8 @@ use crate::tls::{Handshakes, TlsError, TlsInfo, TlsState, info};
 pub struct Accepted {
     /// The byte stream.
     pub stream: Stream,
-    /// The client's address: the PROXY header's, or the socket's.
-    pub peer: SocketAddr,
-    /// The address that the client connected to, likewise.
-    pub local: SocketAddr,
-    /// Whether the client is local, as far as the socket and its PROXY header show.
-    pub locality: Locality,
+    /// The addresses. A plain connection may still begin with an optional PROXY header.
+    pub origin: Origin,
     /// The TLS session, if it is one.
     pub tls: Option<TlsInfo>,
     /// The connection counts as open until this is dropped.
@@ -76,6 +73,8 @@ struct Shared {
     stats: Arc<Stats>,
     /// The limit that these listeners share with others.
     outer_limit: OnceLock<ConnectionLimit>,
+    /// Set if TLS connections may come through a load balancer.
+    health_check: OnceLock<HealthCheck>,
 }
 
 impl Listeners {
@@ -97,6 +96,7 @@ impl Listeners {
             gate: Gate::new(&stats, settings.net.connection_max),
             stats,
             outer_limit: OnceLock::new(),
+            health_check: OnceLock::new(),
         };
         Ok(Listeners::listen(Arc::new(shared)).await?)
     }
@@ -154,6 +154,14 @@ impl Listeners {
     #[must_use]
     pub fn within(self, limit: ConnectionLimit) -> Self {
         self.shared.outer_limit.get_or_init(|| limit);
+        self
+    }
+
+    /// Prepares the TLS listeners for a load balancer: they take an optional PROXY header, and
+    /// answer `check`. A plain connection is left to the handler, which has its own timeout.
+    #[must_use]
+    pub fn behind_balancer(self, check: HealthCheck) -> Self {
+        self.shared.health_check.get_or_init(|| check);
         self
     }
 
@@ -317,7 +325,8 @@ fn begin<H, F>(
             _ = stopped.changed() => return,
         };
         match prepared {
-            Ok(accepted) => {
+            Ok(None) => {}
+            Ok(Some(accepted)) => {
                 shared.gate.note_handshake(tls, None);
                 drop((stopped, shared));
                 handler(accepted).await;
@@ -363,20 +372,23 @@ impl Failure {
     }
 }
 
+/// Returns `None` for a health check, which has got its answer.
 async fn prepare(
     mut stream: TcpStream,
     socket_peer: SocketAddr,
     tls: bool,
     shared: &Shared,
     slot: ConnectionSlot,
-) -> Result<Accepted, Failure> {
+) -> Result<Option<Accepted>, Failure> {
     let net = &shared.net;
     let limit = Duration::from_millis(net.tls_handshake_timeout_ms);
     set_options(&stream, &net.tcp)?;
     let socket_peer = canonical(socket_peer);
-    let mut peer = socket_peer;
-    let mut local = canonical(stream.local_addr()?);
-    let mut locality = Locality::of_address(peer.ip());
+    let mut origin = Origin {
+        peer: socket_peer,
+        local: canonical(stream.local_addr()?),
+        locality: Locality::of_address(socket_peer.ip()),
+    };
     if net.proxy_protocol {
         let trusted = &net.proxy_trusted;
         if !trusted.is_empty() && !trusted.iter().any(|net| net.contains(socket_peer.ip())) {
@@ -384,9 +396,18 @@ async fn prepare(
         }
         let header = timeout(limit, proxy::read_header(&mut stream)).await;
         let header = header.map_err(|_| Failure::Slow("the PROXY header", limit.as_millis()))??;
-        locality = Locality::behind_proxy(socket_peer.ip(), header, net);
-        if let Some(addresses) = header {
-            (peer, local) = addresses.seen_through(socket_peer.ip());
+        origin.believe(header, net);
+    }
+    if tls && let Some(check) = shared.health_check.get() {
+        let is_check = timeout(limit, async {
+            if !net.proxy_protocol {
+                origin.read_optional_header(&mut stream, net).await?;
+            }
+            Ok::<_, Failure>(check.serve(&mut stream).await?)
+        });
+        let too_slow = |_| Failure::Slow("the TLS handshake", limit.as_millis());
+        if is_check.await.map_err(too_slow)?? {
+            return Ok(None);
         }
     }
     let (stream, tls) = match shared.tls.as_ref().filter(|_| tls) {
@@ -403,14 +424,12 @@ async fn prepare(
             (Stream::Tls(Box::new(stream)), Some(info))
         }
     };
-    Ok(Accepted {
+    Ok(Some(Accepted {
         stream,
-        peer,
-        local,
-        locality,
+        origin,
         tls,
         slot,
-    })
+    }))
 }
 
 #[cfg(test)]

@@ -161,8 +161,8 @@ async fn addresses() {
         let mut client = client.await.unwrap();
         client.write_all(b"x").await.unwrap();
         let mut accepted = server.accepted().await;
-        assert_eq!(accepted.peer, client.local_addr().unwrap());
-        assert_eq!(accepted.local, client.peer_addr().unwrap());
+        assert_eq!(accepted.origin.peer, client.local_addr().unwrap());
+        assert_eq!(accepted.origin.local, client.peer_addr().unwrap());
         let mut byte = [0];
         accepted.stream.read_exact(&mut byte).await.unwrap();
     }

@@ -33,9 +33,9 @@ async fn the_header_gives_the_addresses_and_leaves_the_rest() {
             .await
             .unwrap();
         let mut accepted = server.accepted().await;
-        assert_eq!(accepted.peer, "192.0.2.1:56324".parse().unwrap());
-        assert_eq!(accepted.local, "198.51.100.2:5672".parse().unwrap());
-        assert_eq!(accepted.locality, Locality::Proxied);
+        assert_eq!(accepted.origin.peer, "192.0.2.1:56324".parse().unwrap());
+        assert_eq!(accepted.origin.local, "198.51.100.2:5672".parse().unwrap());
+        assert_eq!(accepted.origin.locality, Locality::Proxied);
         let mut bytes = [0; 8];
         within(accepted.stream.read_exact(&mut bytes))
             .await
@@ -51,9 +51,9 @@ async fn a_connection_of_the_proxy_itself_keeps_its_addresses() {
         let mut client = server.tcp().await;
         client.write_all(&header).await.unwrap();
         let accepted = server.accepted().await;
-        assert_eq!(accepted.peer, client.local_addr().unwrap());
-        assert_eq!(accepted.local, server.address);
-        assert_eq!(accepted.locality, Locality::Proxied);
+        assert_eq!(accepted.origin.peer, client.local_addr().unwrap());
+        assert_eq!(accepted.origin.local, server.address);
+        assert_eq!(accepted.origin.locality, Locality::Proxied);
     }
 }
 
@@ -68,7 +68,7 @@ async fn a_header_in_pieces() {
             tokio::task::yield_now().await;
         }
         assert_eq!(
-            server.accepted().await.peer,
+            server.accepted().await.origin.peer,
             "192.0.2.1:56324".parse().unwrap()
         );
     }
@@ -131,6 +131,6 @@ async fn tls_comes_after_the_header() {
     socket.write_all(&v2()).await.unwrap();
     let _client = Client::trusting(&authority).talk(socket).await.unwrap();
     let accepted = server.accepted().await;
-    assert_eq!(accepted.peer, "192.0.2.1:56324".parse().unwrap());
+    assert_eq!(accepted.origin.peer, "192.0.2.1:56324".parse().unwrap());
     assert!(accepted.tls.is_some());
 }

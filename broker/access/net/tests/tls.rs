@@ -29,8 +29,11 @@ async fn a_session() {
     let mut accepted = server.accepted().await;
     hello(&mut accepted.stream).await;
     converse(&mut client, &mut accepted.stream).await;
-    assert_eq!((accepted.peer, accepted.local), (address, server.address));
-    assert_eq!(accepted.locality, leveret_net::Locality::Local);
+    assert_eq!(
+        (accepted.origin.peer, accepted.origin.local),
+        (address, server.address)
+    );
+    assert_eq!(accepted.origin.locality, leveret_net::Locality::Local);
     assert!(matches!(accepted.stream, Stream::Tls(_)));
     let tls = accepted.tls.unwrap();
     assert_eq!(tls.version, "tlsv1.3");
@@ -45,7 +48,7 @@ async fn a_plain_connection() {
     let mut client = server.tcp().await;
     let mut accepted = server.accepted().await;
     converse(&mut client, &mut accepted.stream).await;
-    assert_eq!(accepted.peer, client.local_addr().unwrap());
+    assert_eq!(accepted.origin.peer, client.local_addr().unwrap());
     assert_eq!(accepted.tls, None);
     let Stream::Tcp(TcpStream::Os(socket)) = &accepted.stream else {
         panic!("TLS");

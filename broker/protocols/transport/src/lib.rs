@@ -7,7 +7,6 @@
 #![forbid(unsafe_code)]
 
 mod in_process;
-mod optional_proxy;
 mod probe;
 mod protocols;
 mod task;

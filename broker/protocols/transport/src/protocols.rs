@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::Protocol;
-use leveret_net::{Accepted, Listeners, Serving};
+use leveret_net::{Accepted, HealthCheck, Listeners, Serving, Stream};
 use leveret_node::Node;
 use leveret_node::session::{Peer, ProtocolConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::probe::{OverTcp, Probe};
 use super::task::{Start, drive};
-use super::{optional_proxy, websocket};
+use super::websocket;
 
 /// A socket or a WebSocket.
 trait ByteStream: AsyncRead + AsyncWrite + OverTcp + Send + Unpin {}
@@ -20,6 +20,13 @@ impl<S: AsyncRead + AsyncWrite + OverTcp + Send + Unpin> ByteStream for S {}
 
 /// The size of AMQP's protocol header.
 const HEADER_BYTES: usize = 8;
+
+/// The check of the packaged HAProxy files. A plain AMQP listener gives the same answer to every
+/// protocol header that it does not know.
+const HEALTH_CHECK: HealthCheck = HealthCheck {
+    request: *b"AMQP\0\0\0\0",
+    answer: *b"AMQP\0\0\x09\x01",
+};
 
 fn is_amqp_10(header: &[u8]) -> bool {
     matches!(header, [b'A', b'M', b'Q', b'P', _, 1, 0, 0])
@@ -61,16 +68,55 @@ fn connect(
 
 /// Accepts clients of `protocol` on `listeners`, and serves each in a task of the current runtime.
 pub fn accept(listeners: Listeners, node: Arc<Node>, protocol: Protocol) -> Serving {
+    let listeners = listeners.behind_balancer(HEALTH_CHECK);
     listeners.accept(move |accepted| serve(Arc::clone(&node), accepted, protocol))
 }
 
+/// Reads the PROXY header that a plain connection may begin with, unless its listener requires one.
+/// Returns `None` if the connection is of no use.
+async fn read_optional_proxy_header(
+    node: &Node,
+    accepted: &mut Accepted,
+    protocol: Protocol,
+) -> Option<()> {
+    let net = &node.config().net;
+    let is_required = match protocol {
+        Protocol::Amqp => net.proxy_protocol,
+        _ => node.config().protocols.of(protocol).proxy_protocol,
+    };
+    if is_required {
+        return Some(());
+    }
+    let origin = &mut accepted.origin;
+    if let Stream::Tcp(socket) = &mut accepted.stream
+        && let Err(error) = origin.read_optional_header(socket, net).await
+    {
+        tracing::info!(peer = %origin.peer, "connection closed before AMQP: {error}");
+        return None;
+    }
+    // Nodes advertise a balancer's address for a stream only if all clients come through it.
+    if protocol == Protocol::Stream {
+        let own = accepted.stream.socket().local_addr().ok()?;
+        origin.local = (own.ip().to_canonical(), own.port()).into();
+    }
+    Some(())
+}
+
 /// Serves an accepted connection until it closes.
-async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
+async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
+    let mut start = Start::now(&node, protocol);
+    let login_by_ms = start.login_by_ms;
+    let time_left = || Duration::from_millis(login_by_ms.saturating_sub(node.now_ms()));
+    // Boxed, so that the task of an open connection does not keep this memory.
+    let preface = Box::pin(read_optional_proxy_header(&node, &mut accepted, protocol));
+    let Ok(Some(())) = tokio::time::timeout(time_left(), preface).await else {
+        return;
+    };
     let certificate = accepted.tls.as_ref().and_then(|tls| tls.peer.as_ref());
     let mut peer = Peer {
-        peer: accepted.peer,
-        local: accepted.local,
-        locality: accepted.locality,
+        peer: accepted.origin.peer,
+        local: accepted.origin.local,
+        locality: accepted.origin.locality,
         tls: accepted.tls.is_some(),
         certificate_name: certificate.and_then(|it| it.login_name.clone()),
         trusted: false,
@@ -79,20 +125,9 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
     };
     let facts = accepted.tls.as_ref().map_or_else(Vec::new, |it| it.facts());
     let (slot, mut stream) = (Arc::new(accepted.slot), accepted.stream);
-    let mut start = Start::now(&node, protocol);
-    let limit = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
     if protocol == Protocol::Amqp {
-        let opening = async {
-            let net = &node.config().net;
-            let header = read_header(&mut stream).await?;
-            if !optional_proxy::has_begun(&header, &peer, net) {
-                return Some(header);
-            }
-            // Boxed, so that the task of an open connection does not keep this memory.
-            Box::pin(optional_proxy::read(&header, &mut stream, &mut peer, net)).await?;
-            read_header(&mut stream).await
-        };
-        let Ok(Some(header)) = tokio::time::timeout(limit, opening).await else {
+        let Ok(Some(header)) = tokio::time::timeout(time_left(), read_header(&mut stream)).await
+        else {
             return;
         };
         start.input = header;
@@ -118,7 +153,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
             node.sessions().protocols(),
             &mut peer.locality,
         ));
-        match tokio::time::timeout(limit, request)
+        match tokio::time::timeout(time_left(), request)
             .await
             .unwrap_or_else(|late| Err(late.into()))
         {
@@ -131,8 +166,8 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
         (Box::new(stream), None)
     };
     if protocol == Protocol::WebAmqp {
-        let left = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
-        let Ok(Some(header)) = tokio::time::timeout(left, read_header(&mut stream)).await else {
+        let Ok(Some(header)) = tokio::time::timeout(time_left(), read_header(&mut stream)).await
+        else {
             return;
         };
         start.input = header;
