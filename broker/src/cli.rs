@@ -73,6 +73,7 @@ fn ungrouped_command() -> Command {
                 ),
         )
         .subcommand(local_cluster::command())
+        .subcommand(leveret_init::command())
         .subcommands(leveret_ctl::messages::commands())
         .subcommand(leveret_ctl::message_tools::command())
         .subcommands(manual::commands())
@@ -204,6 +205,7 @@ pub fn main() -> ExitCode {
     let result = match matches.subcommand() {
         Some(("server", matches)) => server(matches),
         Some(("local-cluster", matches)) => local_cluster::main(matches),
+        Some(("init", matches)) => leveret_init::run(matches),
         Some((name @ ("declare" | "publish" | "consume"), matches)) => {
             leveret_ctl::messages::run(name, matches)
         }

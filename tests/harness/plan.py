@@ -61,9 +61,9 @@ CLUSTERS_AT_ONCE = 2
 
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {
-    "settings": ["openssl", "jq"],
+    "settings": ["openssl", "jq", "faketime"],
     "crash": ["strace"],
-    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "amqp-client", "stream-js", "openssl", "chromium", "slapd"],
+    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "amqp-client", "stream-js", "openssl", "chromium", "slapd", "haproxy"],
     "judge": ["rabbitmq-4"],
     "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs", "amqplib"],
     "http": ["openssl", "chromium", "curl", "slapd"],
@@ -73,10 +73,9 @@ GATE_PROGRAMS = {
 FULL_PROGRAMS = {
     "interop": ["epmd", "chromium"],
     "cluster": ["ocf-tester", "xmllint", "etcd", "consul"],
-    "protocols": ["haproxy"],
     "judge": ["prometheus"],
     "http": ["prometheus", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],
-    "partition": ["haproxy", "keepalived", "helm"],
+    "partition": ["haproxy", "keepalived", "helm", "prometheus"],
 }
 
 # The programs of single test files. Every run builds them with the profile `dev`.

@@ -176,7 +176,7 @@ def test_printed_settings_are_read_again(run, tmp_path):
 def test_help_is_grouped_and_has_examples(run):
     assert "Try a queue:\n  declare " in run("--help")
     assert "Users:\n   list_users " in run("ctl", "help")
-    for command in ("server", "local-cluster", "declare", "publish", "consume", "status", "trace", "migrate"):
+    for command in ("server", "local-cluster", "init", "declare", "publish", "consume", "status", "trace", "migrate"):
         assert "Example" in run(command, "--help"), command
 
 

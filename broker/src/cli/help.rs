@@ -7,7 +7,7 @@ use leveret_ctl::suggest;
 
 /// Each heading with the names of its commands. The commands that are not named follow last.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run a broker", &["server", "local-cluster"]),
+    ("Run a broker", &["server", "local-cluster", "init"]),
     ("Try a queue", &["declare", "publish", "consume"]),
     (
         "Operate",
