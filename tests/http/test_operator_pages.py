@@ -79,7 +79,6 @@ def test_commands_work(launch, run, tmp_path):
             "failures": "what is wrong",
             "memory": "message_bodies",
             "placement": "name\trequested_replicas\tmembers",
-            "production": "name\tdurable\tpolicy",
             "safe-steps": "Nothing was changed",
             "vhost-bytes": "max-bytes",
         }.items():
@@ -94,12 +93,9 @@ def test_configuration_examples_pass_the_check(run, tmp_path):
     def settings(*pages):
         return [block for page in pages for block in code_blocks(DOCS / f"operate/{page}.md", "ini")]
 
-    assert "amqp on port 5672 of all interfaces" in check(*settings("ports"))
-
-    (certificates,) = shell_blocks(DOCS / "operate/certificates.md")
-    run(certificates + "cp server.pem node1.pem; cp server.key node1.key; mkdir crl")
+    run("leveret init mq1.example; cp leveret-init/hosts/mq1.example/{ca.pem,server.*} .; cp server.pem node1.pem; cp server.key node1.key; mkdir crl")
     (tmp_path / "crl/list.pem").write_text(revocation_list(Authority(tmp_path / "authority", "other")))
-    output = check(*settings("tls", "tls-nodes", "certificates"))
+    output = check(*settings("tls", "tls-nodes"))
     assert "amqp/ssl on port 5671 of all interfaces" in output and "https on 127.0.0.1:15671" in output
     assert "http on " not in output
 

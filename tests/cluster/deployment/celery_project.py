@@ -1,4 +1,4 @@
-"""A Celery project with default settings. As a program it reads one command a line: `send FIRST END` queues tasks."""
+"""A Celery project with default settings, or those of `CELERY_CONFIG_MODULE`. As a program it reads one command a line: `send FIRST END` queues tasks."""
 
 import os
 import sys
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from celery import Celery
 
-app = Celery("celery_project", broker=os.environ["BROKERS"].split())
+app = Celery("celery_project", broker=os.environ.get("BROKERS", "").split() or None)
 
 
 def write_record(number: int) -> None:

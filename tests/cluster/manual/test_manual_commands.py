@@ -7,7 +7,7 @@ from harness.options import kind
 from harness.paths import ROOT
 from test_nodes import PERSISTENT, connect
 
-CLUSTERING, DAMAGE, PLACEMENT = (ROOT / f"docs/operate/{page}.md" for page in ("clustering", "damage", "placement"))
+DAMAGE, PLACEMENT = (ROOT / f"docs/operate/{page}.md" for page in ("damage", "placement"))
 CHECK, GROW, NODES = (ROOT / f"docs/operate/{page}.md" for page in ("check", "grow", "nodes"))
 OPENSTACK = ROOT / "docs/start/openstack-queues.md"
 SMALL_SEGMENTS = {"journal.segment_size_bytes": "4MiB"}
@@ -68,7 +68,6 @@ def test_commands_that_grow_and_shrink_a_cluster(pytestconfig, tmp_path):
         declare(one, "kept", [b"m"])
         for node in (two, three):
             follow(node, convert)
-        assert "Running Nodes" in follow(one, shell_block(CLUSTERING, "await_online_nodes"))
         wait_for_voters(one, 3)
 
         three.ask("told to stop")

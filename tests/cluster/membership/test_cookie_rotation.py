@@ -60,7 +60,7 @@ def test_commands_of_the_manual_install_and_rotate_the_cookie(cluster_of):
         run(first, adapted(shell_block(ROOT / "docs/operate" / page, text), names | more))
 
     cluster.kill()
-    follow("clustering.md", "openssl rand")
+    cluster.cookie.write_text(os.urandom(32).hex())
     old = cluster.cookie.read_text().strip()
     cluster.start()
     assert accepts(first, old) and not accepts(first, new) and "A cookie of" not in ctl(first, "doctor", code=None)

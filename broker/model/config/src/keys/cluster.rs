@@ -244,7 +244,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         super::formation::BACKEND,
         "classic_config",
         Kind::OneOf(BACKENDS, use_backend),
-        "How a node without `cluster_formation.classic_config.nodes.*` [finds its cluster](../operate/clustering.md#peer-discovery).",
+        "How a node without `cluster_formation.classic_config.nodes.*` [finds its cluster](#peer-discovery).",
     ),
     KeySpec::used(
         "cluster_formation.registration.enabled",

@@ -12,7 +12,7 @@ pub(super) const DEPTH_MAX: u64 = 255;
 pub(super) const DEPTH: &str = "Intermediate certificates that a client's chain may have.";
 pub(super) const CIPHERS: &str = "A [cipher suite](../operate/tls.md#versions-and-cipher-suites) to offer, by its OpenSSL or IANA name. Only the listed ones are offered.";
 pub(super) const PASSWORD: &str = "The password of the private key, if it is encrypted.";
-pub(super) const REVOCATION: &str = "Which of a peer's certificates are checked against [revocation lists](../operate/certificates.md#revocation-lists); none when not given.";
+pub(super) const REVOCATION: &str = "Which of a peer's certificates are checked against [revocation lists](../operate/tls.md#revocation-lists); none when not given.";
 pub(super) const CRL_MODES: &[&str] = &["true", "peer", "best_effort", "false"];
 
 pub(super) const fn password(name: &'static str, set: fn(&mut Draft, String)) -> KeySpec {
