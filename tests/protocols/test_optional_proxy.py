@@ -69,6 +69,7 @@ def address_seen(node, stream, user):
 @pytest.mark.parametrize(
     ("source", "header", "seen"),
     [(LISTED, b"", LISTED), (UNLISTED, b"", UNLISTED), (LISTED, V1, "192.0.2.7"), (LISTED, V2, "192.0.2.7"), (UNLISTED, V1, UNLISTED), (UNLISTED, V2, UNLISTED)],
+    ids=["listed-direct", "unlisted-direct", "listed-v1", "listed-v2", "unlisted-v1", "unlisted-v2"],
 )
 def test_tls_listener_takes_an_address_only_from_a_listed_proxy(node, authority, source, header, seen):
     port = node.server.ports["amqp/ssl"]
