@@ -191,7 +191,18 @@ fn last_of_each_key(all: Vec<Setting>) -> Vec<Setting> {
 }
 
 fn unknown(setting: &Setting) -> String {
-    match similar(&setting.key) {
+    /// A key with more completions than this is no key that lacks its last word.
+    const COMPLETIONS_MAX: usize = 3;
+    let start = format!("{}.", setting.key);
+    let names = crate::keys::all().filter(|spec| spec.effect == Effect::Used);
+    let names = names.map(|spec| spec.name);
+    let completions = Vec::from_iter(names.filter(|name| name.starts_with(&start)));
+    let meant = if (1..=COMPLETIONS_MAX).contains(&completions.len()) {
+        Some(completions.join("` or `"))
+    } else {
+        similar(&setting.key)
+    };
+    match meant {
         Some(meant) => format!("unknown key `{}`: did you mean `{meant}`?", setting.key),
         None => format!("unknown key `{}`", setting.key),
     }

@@ -182,6 +182,12 @@ fn unknown_keys_are_named_with_file_and_line_and_a_guess() {
         ["test.conf:1: unknown key `listener.tcp.default`: did you mean `listeners.tcp.default`?"]
     );
     assert_eq!(
+        problems("disk_free_limit = 2GB"),
+        [
+            "test.conf:1: unknown key `disk_free_limit`: did you mean `disk_free_limit.absolute` or `disk_free_limit.relative`?"
+        ]
+    );
+    assert_eq!(
         problems("no.such.thing = 1"),
         ["test.conf:1: unknown key `no.such.thing`"]
     );
