@@ -6,6 +6,8 @@ mod config_check;
 mod help;
 mod login_rules;
 mod manual;
+mod node_files;
+mod system_user;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

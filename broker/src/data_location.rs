@@ -14,7 +14,7 @@ use leveret_node::data_dir::reset;
 use leveret_node::is_unused_store;
 
 /// The data directory of the package `leveret`, and one of the image's volumes.
-const PACKAGE_DIR: &str = "var/lib/leveret";
+pub(crate) const PACKAGE_DIR: &str = "var/lib/leveret";
 /// The home of `rabbitmq-server`, and the image's other volume.
 const RABBITMQ_DIR: &str = "var/lib/rabbitmq";
 /// The files of RabbitMQ's own stores, which must stay where RabbitMQ looks for them.
@@ -27,7 +27,7 @@ const RABBITMQ_FILES: &[&str] = &[
 ];
 
 /// A system directory. `SYS_PREFIX` precedes it, as in RabbitMQ's scripts.
-fn system_dir(below_root: &str) -> PathBuf {
+pub(crate) fn system_dir(below_root: &str) -> PathBuf {
     let prefix = std::env::var_os("SYS_PREFIX").filter(|prefix| !prefix.is_empty());
     PathBuf::from(prefix.unwrap_or_else(|| "/".into())).join(below_root)
 }

@@ -133,7 +133,7 @@ def test_signing_key_inside_advanced_config(launch, tmp_path, key):
         client.queue()
         with pytest.raises(ProtonException, match="unauthorized-access"):
             Client(node, "tom", token("configure").decode()[:-4] + "AAAA")
-    shown = subprocess.check_output([node.binary, "config", "check", "--config", config], text=True) + node.log()
+    shown = subprocess.check_output([node.binary, "config", "check", "--verbose", "--config", config], text=True) + node.log()
     assert "signing_keys.k.secret = ********" in shown
     assert KEY.decode() not in shown
     assert encoded(KEY).decode() not in shown

@@ -225,7 +225,7 @@ def test_clients_complete_their_chain(launch, pki, pytestconfig, tmp_path, verif
 @pytest.mark.parametrize(
     ("certfile", "cacertfile", "missing"),
     [
-        ("leaf", "", "CN=issuing"),
+        ("leaf", "", None),
         ("leaf", "root", "CN=issuing"),
         ("leaf", "namesake expired policy root", "CN=issuing"),
         ("leaf issuing", "root", "CN=policy"),

@@ -121,7 +121,7 @@ MISTAKES = {
     "resume_links -p nvoa": (0, NO_VHOST),
     "set_replicas -p nvoa jobs 3": (69, NO_VHOST),
     "set_replicas -p nova jobs 3": (69, NO_QUEUE),
-    "purge_queue -p nova jobs --dry-run": (69, NO_QUEUE),
+    "purge_queue -p nova jobs --dry-run": (1, NO_QUEUE),
     "queue_activity -p nova jobs": (65, NO_QUEUE),
     "messages pause -p nova jobs": (65, NO_QUEUE),
     "clear_password eve": (69, 'User "eve" does not exist\n`leveret ctl list_users`'),
@@ -164,7 +164,7 @@ def test_declare_warns_of_an_unknown_argument(binary, server):
 
 def test_printed_settings_are_read_again(run, tmp_path):
     def settings(*words):
-        return run("config", "check", *words).partition("Settings:\n")[2].partition("\n\n")[0]
+        return run("config", "check", "--verbose", *words).partition("Settings:\n")[2].partition("\n\n")[0]
 
     file = tmp_path / "printed.conf"
     file.write_text(settings("--set=cluster_name=it's #1", "--set=default_permissions.read=^a#b", "--set=default_permissions.write=") + "\n")

@@ -347,7 +347,7 @@ def test_config_check(pytestconfig, tmp_path, setting, advanced, definitions, co
     options = ["--config", tmp_path / "rabbitmq.conf", "--data-dir", tmp_path / "data"]
     done = subprocess.run([pytestconfig.getoption("--binary"), "config", "check", *options], capture_output=True, text=True, check=False)
     assert done.returncode == code, done.stderr
-    assert text in done.stdout[done.stdout.index("Warnings:") :]
+    assert text in (done.stderr if code else done.stdout[done.stdout.index("Warnings:") :])
 
 
 def test_rabbitmqctl_knows_the_version_without_a_node(pytestconfig, tmp_path):

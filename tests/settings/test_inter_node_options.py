@@ -42,7 +42,7 @@ class Files:
         (self.folder / "options").write_text(f"[{{server, [{server}]}},\n {{client, [{client}]}}].\n")
 
     def check(self):
-        words = [self.binary, "config", "check", "--rabbitmq-server"]
+        words = [self.binary, "config", "check", "--rabbitmq-server", "--verbose"]
         done = subprocess.run(words, env=self.environment, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
         return done.returncode, done.stdout + done.stderr
 

@@ -105,7 +105,7 @@ def check(pytestconfig, tmp_path):
         etc.mkdir(parents=True, exist_ok=True)
         for name, text in ("rabbitmq.conf", conf), ("advanced.config", advanced), ("rabbitmq-env.conf", env_file):
             (etc / name).write_bytes(text.encode())
-        command = [os.path.abspath(pytestconfig.getoption("--binary")), "config", "check", "--rabbitmq-server"]
+        command = [os.path.abspath(pytestconfig.getoption("--binary")), "config", "check", "--rabbitmq-server", "--verbose"]
         environment = {"SYS_PREFIX": str(tmp_path), "RABBITMQ_NODENAME": "a@localhost", **variables}
         report = subprocess.check_output(command, env=environment, text=True)
         return dict(re.findall(r"^(\w+):((?: none)?\n(?:  .*\n)*)", report, re.MULTILINE))

@@ -301,7 +301,7 @@ def test_config_check_shows_origins_and_writes_nothing(pytestconfig, tmp_path):
     before = sorted(tmp_path.rglob("*"))
     environment = {"SYS_PREFIX": str(tmp_path), "RABBITMQ_DEFAULT_PASS": "tulip", "RABBITMQ_ERLANG_COOKIE": "tulip"}
     for options in (["--rabbitmq-server"], ["--config", etc / "rabbitmq.conf"]):
-        checked = run(pytestconfig.getoption("--binary"), "config", "check", *options, env=environment, cwd=tmp_path)
+        checked = run(pytestconfig.getoption("--binary"), "config", "check", "--verbose", *options, env=environment, cwd=tmp_path)
         assert checked.returncode == 0, checked.stderr
         assert f"heartbeat = 7  # {etc}/rabbitmq.conf:1\n" in checked.stdout
         assert "default_pass = ********  # RABBITMQ_DEFAULT_PASS\n" in checked.stdout

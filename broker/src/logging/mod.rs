@@ -10,7 +10,7 @@ mod filter;
 mod journald;
 mod line;
 pub(crate) mod recent;
-mod syslog;
+pub(crate) mod syslog;
 pub(crate) mod thread;
 
 use std::collections::BTreeMap;
@@ -158,6 +158,12 @@ where
     }
 }
 
+/// The path of `log.file`. A relative name is in `log.dir`.
+pub(crate) fn main_file(config: &Config) -> Option<PathBuf> {
+    let name = config.log.file.as_ref()?;
+    Some(config.log.dir.clone().unwrap_or_default().join(name))
+}
+
 /// The categories that have files other than `main`, by path. A relative name is in `log.dir`, or
 /// else beside the main file.
 pub(crate) fn category_files(
@@ -202,10 +208,7 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
         let style = Style::of(config, "file", log.file_format);
         writer.map(|writer| layer(style, writer, lines.reloadable()))
     };
-    let main = log
-        .file
-        .as_ref()
-        .map(|name| log.dir.clone().unwrap_or_default().join(name));
+    let main = main_file(config);
     let mut layers = Vec::<Boxed>::new();
     for (path, categories) in category_files(config, main.as_deref()) {
         let all = LOG_CATEGORIES.into_iter().chain([DEFAULT]);

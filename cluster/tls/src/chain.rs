@@ -53,6 +53,16 @@ impl Candidate<'_> {
             && has_other_key.is_none_or(|(issuer, own)| issuer == own)
     }
 
+    /// Whether it says where to download its issuer, as the certificates of intermediate CAs do.
+    fn has_issuer_address(&self) -> bool {
+        self.parsed.iter_extensions().any(|extension| {
+            matches!(
+                extension.parsed_extension(),
+                ParsedExtension::AuthorityInfoAccess(_)
+            )
+        })
+    }
+
     /// The name is not enough, because a CA often keeps its name when it gets a new key.
     fn has_issued(&self, other: &Candidate<'_>) -> bool {
         is_same_name(self.parsed.subject(), other.parsed.issuer())
@@ -160,7 +170,8 @@ pub(crate) fn build(
 /// `certificate`. `ca` is the endpoint's CA file, and `public` the system's bundle. Blocks.
 ///
 /// A root need not be in any file. A chain therefore counts as incomplete only if it has no issuer
-/// at all, or if the CA file has roots and the chain reaches neither those nor a public one.
+/// at all, or if the CA file has roots and the chain reaches neither those nor a public one. Without
+/// a CA file, a single certificate that has no address of its issuer is taken for a private root's.
 pub fn chain_gap(
     certificate: &Path,
     ca: Option<&Path>,
@@ -189,6 +200,7 @@ pub fn chain_gap(
     let mut public = candidates(&[], &public).into_iter();
     if chain.iter().any(|link| link.is_root())
         || chain.len() > 1 && !has_roots
+        || ca.is_none() && !leaf.has_issuer_address()
         || public.any(|root| chain.iter().any(|link| root.has_issued(link)))
     {
         return None;

@@ -31,8 +31,8 @@ use std::time::{Instant, SystemTime};
 
 pub use invariant::broken_invariant;
 pub use os::{
-    Activity, ThreadSample, abstract_socket_address, control_groups, descriptor_limit, is_root,
-    limit_unsent_bytes, login_uid, open_descriptors, process_exists, running_program,
+    Activity, ThreadSample, abstract_socket_address, become_user, control_groups, descriptor_limit,
+    is_root, limit_unsent_bytes, login_uid, open_descriptors, process_exists, running_program,
     set_user_timeout, short_path_of, threads,
 };
 pub use serial::{SerialPart, SerialTimer, measure_serial_parts, serial_times};

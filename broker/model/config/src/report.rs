@@ -1,7 +1,6 @@
 //! The output of `leveret config check`.
 
 use std::collections::HashSet;
-use std::fmt::Write;
 
 use crate::draft::Draft;
 use crate::error::escape;
@@ -16,11 +15,15 @@ use crate::{Config, ListenAddr, ListenerSettings, Protocol};
 const HIDDEN: &str = "********";
 
 impl Config {
-    /// Lists the files, the listeners, the settings with their origins, the defaults in effect, the
-    /// ignored settings and the warnings. Secrets are hidden. `overrides` names the origin of the
-    /// settings that the caller passed as overrides. The node listens for its peers on
-    /// `inter_node`.
-    pub fn report(&self, overrides: &str, inter_node: Option<ListenAddr>) -> String {
+    /// Lists the warnings and the listeners. The node listens for its peers on `inter_node`.
+    pub fn summary(&self, inter_node: Option<ListenAddr>) -> String {
+        section("Warnings", &self.warnings) + &section("Listeners", &listeners(self, inter_node))
+    }
+
+    /// Lists the files, the settings with their origins, the defaults in effect and the ignored
+    /// settings. Secrets are hidden. `overrides` names the origin of the settings that the caller
+    /// passed as overrides.
+    pub fn details(&self, overrides: &str) -> String {
         let inactive = self.inactive();
         let all_ignored = || self.ignored.iter().chain(&inactive);
         let closes_ports = |setting: &&Ignored| setting.consequence == Consequence::ClosesPorts;
@@ -44,28 +47,22 @@ impl Config {
                 setting.why
             )
         });
-        let mut text = String::new();
-        for (title, lines) in [
-            ("Files", self.files.clone()),
-            ("Listeners", listeners(self, inter_node)),
-            ("Settings", settings.collect()),
-            ("Defaults", defaults(self)),
-            ("Ignored", ignored.collect()),
-            ("Warnings", self.warnings.clone()),
-        ] {
-            // Writing to a String cannot fail.
-            let _ = writeln!(
-                text,
-                "{title}:{}",
-                if lines.is_empty() { " none" } else { "" }
-            );
-            for line in lines {
-                let _ = writeln!(text, "  {}", escape(&line));
-            }
-            text.push('\n');
-        }
-        text
+        [
+            section("Files", &self.files),
+            section("Settings", &Vec::from_iter(settings)),
+            section("Defaults", &defaults(self)),
+            section("Ignored", &Vec::from_iter(ignored)),
+        ]
+        .concat()
     }
+}
+
+fn section(title: &str, lines: &[String]) -> String {
+    let mut text = format!("{title}:{}\n", if lines.is_empty() { " none" } else { "" });
+    for line in lines {
+        text.extend(["  ", &escape(line), "\n"]);
+    }
+    text + "\n"
 }
 
 fn line(spec: &KeySpec, key: &str, value: &str) -> String {

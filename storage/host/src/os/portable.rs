@@ -65,6 +65,11 @@ pub fn login_uid(_pid: i32) -> Option<u32> {
     None
 }
 
+/// Fails, because only Linux changes the user of one thread.
+pub fn become_user(_uid: u32, _gid: u32, _groups: &[u32]) -> io::Result<()> {
+    Err(ErrorKind::Unsupported.into())
+}
+
 /// The path from which this process was started.
 pub fn running_program() -> io::Result<PathBuf> {
     std::env::current_exe()

@@ -11,6 +11,7 @@ use leveret_topology::{Command, HashingAlgorithm, ImportOptions, ImportPlan, Top
 use crate::Rules;
 use crate::base::cluster_config::founders;
 use crate::base::cluster_config::listener::load_inter_node_tls;
+use crate::base::data_dir::{is_member_dir, join_file};
 use crate::tools::definitions::{ParameterValidator, check_parameter, files as definition_files};
 
 /// Checks the restrictions, the form of the definitions, the node names, the cookie and the
@@ -24,7 +25,10 @@ pub fn check_config(config: &Config) -> Result<(), String> {
         check_definitions(path)?;
     }
     crate::membership::formation::discovery::registry::Registry::of(config)?;
-    if founders(config)?.is_empty() && !config.discovers_peers() {
+    let data_dir = &config.node.data_dir;
+    // An unreadable data directory has its own error.
+    let is_member = join_file::has_joined(data_dir) || is_member_dir(data_dir).unwrap_or(false);
+    if founders(config)?.is_empty() && !config.discovers_peers() && !is_member {
         return Ok(());
     }
     if let Some(name) = &config.node.name {

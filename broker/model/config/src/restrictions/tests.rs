@@ -226,9 +226,8 @@ fn invisible_characters_and_foreign_quotes_are_reported() {
 fn report_has_origins_and_no_secrets() {
     let conf = "default_pass = tulip\ndefault_users.a.password = tulip\nmqtt.default_pass = tulip\n\
                 disk_free_limit.relative = 2\nlisteners.tcp.1 = 5673\nleveret.plugins.mqtt = true";
-    let report = load(conf, "[{rabbit, [{heartbeat, 7}]}].")
-        .unwrap()
-        .report("--set", None);
+    let config = load(conf, "[{rabbit, [{heartbeat, 7}]}].").unwrap();
+    let report = config.summary(None) + &config.details("--set");
     for line in [
         "amqp on port 5673 of all interfaces",
         "default_pass = ********  # a.conf:1",

@@ -98,6 +98,17 @@ pub fn limit_unsent_bytes(socket: &Socket, bytes: u32) -> io::Result<()> {
     socket.set_tcp_notsent_lowat(bytes)
 }
 
+/// Makes the calling thread, and the threads that it starts, act as another user for good.
+///
+/// # Errors
+/// The thread does not run as root.
+pub fn become_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
+    use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_groups, set_thread_uid};
+    set_thread_groups(&Vec::from_iter(groups.iter().copied().map(Gid::from_raw)))?;
+    set_thread_gid(Gid::from_raw(gid))?;
+    Ok(set_thread_uid(Uid::from_raw(uid))?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::Activity::*;
