@@ -201,6 +201,8 @@ def test_bad_destination_is_refused_before_anything_moves(queue, channel):
     assert "no exchange 'typo'" in source.cli("copy", "--to-exchange", "typo", code=65)
     assert "itself" in source.cli("move", "--to", source.name, code=65)
     assert "'unbound' to no queue" in source.cli("move", "--to-exchange", "amq.direct", code=69)
+    assert "'unbound' to no queue" in source.cli("move", "--to-exchange", "amq.direct", "--dry-run", code=1)
+    assert "line 1" in source.cli("import", "-", "--dry-run", given=b"no JSON\n", code=1)
     assert "--all" in source.cli("delete", code=2)
     assert source.cli("delete", "--all", "--dry-run") == "Would delete 3 messages.\n"
     assert (source.bodies(), target.bodies()) == (list("abc"), [])

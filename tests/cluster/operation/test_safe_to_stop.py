@@ -19,9 +19,10 @@ def fill(channel, queue, count, size=1, durable=True):
         channel.basic_publish("", queue, bytes(size), PERSISTENT, mandatory=True)
 
 
-def predicted(node, *words):
+def predicted(node, *words, code=0):
     """What each queue would lose, and its number of messages."""
-    report = json.loads(ctl(node, *words, "--dry-run", "--formatter", "json"))
+    report = json.loads(ctl(node, *words, "--dry-run", "--formatter", "json", code=code))
+    assert bool(report["obstacles"]) == bool(code)
     return {queue["name"]: (queue["loses"], queue["messages"], *queue["unless_started"]) for queue in report["queues"]}
 
 
@@ -66,7 +67,8 @@ def test_drained_or_paused_peer_fails_every_check_with_the_queues(pytestconfig, 
         ctl(three, "drain")
         for words in (["check_if_node_is_quorum_critical"], ["await_online_quorum_plus_one", "--timeout", "1"], ["drain"]):
             assert JOBS in ctl(one, *words, code=69)
-        assert "not safe to stop" in ctl(one, "stop", "--dry-run")
+        for verb, obstacle in {"stop": "not safe to stop", "shutdown": "not safe to stop", "drain": "would refuse to drain"}.items():
+            assert obstacle in ctl(one, verb, "--dry-run", code=1)
         check = api.get("/health/checks/node-is-quorum-critical")
         assert (check.status, [queue["name"] for queue in check.json["queues"]]) == (503, ["jobs"])
         api.eventually("/nodes", lambda nodes: [node["safe_to_stop"] for node in nodes] == [False, False, True])
@@ -106,7 +108,7 @@ def test_dry_runs_of_a_standalone_node_count_messages_and_change_nothing(launch)
         channel.basic_get("jobs")
         assert predicted(node, "purge_queue", "jobs") == {"jobs": ("waiting", 2)}
         assert f"{JOBS} loses all that it has: 3 messages\nNothing was changed" in ctl(node, "delete_queue", "jobs", "--dry-run")
-        assert "not empty" in ctl(node, "delete_queue", "jobs", "--if-empty", "--dry-run", code=64)
+        assert "not empty" in ctl(node, "delete_queue", "jobs", "--if-empty", "--dry-run", code=1)
         assert predicted(node, "stop") == {"other": ("transient", 1)}
         assert ctl(node, "drain").endswith("only in memory:\nqueue 'other' in vhost '/'\n")
         ctl(node, "stop_app")
@@ -140,13 +142,13 @@ def test_dry_runs_name_the_queues_that_lose_messages_with_a_node(cluster_of):
     ctl(e, "check_mirrors")
     assert predicted(e, "forget_cluster_node", name_of(a)) == predicted(a, "reset") == {}
     assert predicted(a, "force_reset") == {"single": ("all", 1)}
-    assert "hears a majority" in ctl(c, "force_standalone_boot", "--dry-run", code=69)
+    assert "hears a majority" in ctl(c, "force_standalone_boot", "--dry-run", code=1)
 
     a.kill()
     b.kill()
     until(lambda: len(status(e)["running_nodes"]) == 3, "both nodes are down")
     expected = {"single": ("all", None), "jobs": ("unreplicated", 2, name_of(b)), "replies": ("all", 3, name_of(b))}
-    assert predicted(e, "forget_cluster_node", name_of(a)) == expected
+    assert predicted(e, "forget_cluster_node", name_of(a), code=1) == predicted(e, "forget_cluster_node", name_of(a), "--force") == expected
     assert set(status(e)["membership"].values()) == {"member"}
     assert f"lack of an answer: {name_of(a)}, {name_of(b)}" in ctl(e, "check_damage")
 

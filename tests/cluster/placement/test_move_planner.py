@@ -104,7 +104,7 @@ def test_moves_avoid_a_full_node_and_one_that_needs_it_delays_no_other(cluster):
     assert [name_of(full) in members(first)[queue] for queue in numbered(6)] == [False] * 6
     assert "a move of queues did not finish" not in "".join(node.log_path.read_text() for node in cluster.nodes)
 
-    text = ctl(first, "set_policy", "--dry-run", "queue", "^queue-0", json.dumps(ALL))
+    text = ctl(first, "set_policy", "--dry-run", "queue", "^queue-0", json.dumps(ALL), code=1)
     assert f"It waits for disk space on {name_of(full)}" in text
     ctl(full, "set_disk_free_limit", "1MB")
     await_moves(first)

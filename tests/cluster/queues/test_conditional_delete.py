@@ -47,7 +47,7 @@ def test_unacked_message_counts(nodes, name):
     with pytest.raises(Refused, match="not empty"):
         channel_of(nodes[-1]).delete(name, if_empty=True)
     for flags in [], ["--dry-run"]:
-        assert "not empty" in ctl(nodes[-1], "delete_queue", name, "--if-empty", *flags, code=64)
+        assert "not empty" in ctl(nodes[-1], "delete_queue", name, "--if-empty", *flags, code=1 if flags else 64)
     worker.ack(1)
     worker.delete(name, if_empty=True)
 

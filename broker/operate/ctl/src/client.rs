@@ -199,7 +199,11 @@ fn execute(
     };
     let remark = typed.zip(reply.as_mut().ok());
     let remark = remark.and_then(|(typed, reply)| explain::improve(reply, &typed, &target));
-    let shown = show(&request, reply, invocation, format, console);
+    let names_obstacle = reply.as_ref().is_ok_and(dry_run::names_obstacle);
+    let mut shown = show(&request, reply, invocation, format, console);
+    if request.verb == dry_run::COMMAND {
+        shown = dry_run::conclude(shown, names_obstacle);
+    }
     if let Some(remark) = remark {
         let _ = writeln!(console.err, "{remark}");
     }

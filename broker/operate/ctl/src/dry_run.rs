@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::args::{Switch, flag};
-use crate::protocol::{Answer, Failure, Reply, Request, exit};
+use crate::protocol::{Answer, Failure, Output, Reply, Request, exit};
 use crate::transport::{NoReply, Target, send};
 
 pub(crate) const DRY_RUN: Switch = flag("dry-run");
@@ -30,4 +30,28 @@ pub(crate) fn run(target: &Target, request: &Request, limit: Duration) -> Result
         *failure = Failure::new(exit::UNAVAILABLE, text);
     }
     Ok(reply)
+}
+
+/// Whether a reply is the report of a dry run that names an obstacle.
+pub(crate) fn names_obstacle(reply: &Reply) -> bool {
+    let Answer::Ok(Output::Report { value, .. }) = &reply.result else {
+        return false;
+    };
+    let obstacles = value["obstacles"].as_array();
+    obstacles.is_some_and(|obstacles| !obstacles.is_empty())
+}
+
+/// The result of a dry run whose reply was `shown`. A refusal is an obstacle too.
+pub(crate) fn conclude(shown: Result<(), Failure>, names_obstacle: bool) -> Result<(), Failure> {
+    match shown {
+        Ok(()) if !names_obstacle => Ok(()),
+        // A closed pipe is no failure, and must not hide an obstacle.
+        Err(failure) if failure.code == exit::OK && !names_obstacle => Err(failure),
+        // The report has named it.
+        Ok(()) => Err(Failure::plain(exit::OBSTACLE, "")),
+        Err(failure) => Err(Failure {
+            code: exit::OBSTACLE,
+            ..failure
+        }),
+    }
 }

@@ -24,6 +24,8 @@ pub(crate) const REPLY_BYTES_MAX: usize = 1 << 30;
 pub mod exit {
     /// Success.
     pub const OK: u8 = 0;
+    /// A dry run has found an obstacle.
+    pub const OBSTACLE: u8 = 1;
     /// The command line is invalid.
     pub const USAGE: u8 = 64;
     /// An argument or input file is invalid.

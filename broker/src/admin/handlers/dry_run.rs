@@ -26,6 +26,7 @@ pub fn run(node: &Node, request: &Request) -> Result {
         return super::policy_preview::show(node, &command, &change);
     }
     let mut losses = predict(node, &command)?;
+    let obstacles = Vec::from_iter(obstacle(node, &command, &losses));
     if let Some(name) = disconnected_node(node, &command)? {
         // The sort is stable, so the loss of a whole queue replaces a smaller loss.
         losses.splice(..0, auto_deleted(node, name));
@@ -46,15 +47,35 @@ pub fn run(node: &Node, request: &Request) -> Result {
              that it cannot list.\n",
         );
     }
-    if matches!(command.verb.as_str(), "stop" | "shutdown")
-        && let StopRisk::LosesQuorum { reason, .. } = node.admin().overview().stop_risk()
-    {
-        text.push_str(&format!("The node is not safe to stop: {reason}\n"));
-    }
+    text.extend(obstacles.iter().map(|obstacle| format!("{obstacle}\n")));
     text.push_str("Nothing was changed (--dry-run).\n");
     let queues = Vec::from_iter(losses.iter().map(object));
-    let value = json!({"result": "ok", "dry_run": true, "complete": is_complete, "queues": queues});
+    let value = json!({
+        "result": "ok", "dry_run": true, "complete": is_complete, "queues": queues,
+        "obstacles": obstacles,
+    });
     Ok(Output::Report { text, value }.into())
+}
+
+/// Why a command with these losses would be refused, or would stop queues.
+fn obstacle(node: &Node, command: &Request, losses: &[QueueLoss]) -> Option<String> {
+    match command.verb.as_str() {
+        "stop" | "shutdown" => match node.admin().overview().stop_risk() {
+            StopRisk::LosesQuorum { reason, .. } => {
+                Some(format!("The node is not safe to stop: {reason}"))
+            }
+            StopRisk::OnlyNode | StopRisk::Safe => None,
+        },
+        "drain" => {
+            let reason = DryRun(node.admin()).drain_obstacle()?;
+            Some(format!("The node would refuse to drain: {reason}"))
+        }
+        "forget_cluster_node" => {
+            let is_refused = !command.flag("force") && losses.iter().any(QueueLoss::needs_force);
+            is_refused.then(|| "Without --force, the command refuses to lose them.".to_owned())
+        }
+        _ => None,
+    }
 }
 
 /// The name of the node whose clients a command disconnects.

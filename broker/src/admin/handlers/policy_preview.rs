@@ -1,5 +1,7 @@
 //! `--dry-run` of the commands that set or clear a policy.
 
+use std::collections::BTreeSet;
+
 use leveret_ctl::protocol::{Output, Request};
 use leveret_node::{Node, PolicyPreview};
 use leveret_topology::{Command, Name};
@@ -13,6 +15,11 @@ pub(super) fn show(node: &Node, request: &Request, change: &Command) -> Result {
     let mut value = json!(preview);
     value["result"] = json!("ok");
     value["dry_run"] = json!(true);
+    let obstacles = preview
+        .moves
+        .iter()
+        .filter_map(|planned| planned.obstacle());
+    value["obstacles"] = json!(BTreeSet::from_iter(obstacles));
     let mut lines = describe(&request.verb, &preview);
     lines.push("Nothing was changed (--dry-run).\n".to_owned());
     let text = lines.join("\n");

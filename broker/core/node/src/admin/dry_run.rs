@@ -46,6 +46,16 @@ pub struct QueueLoss {
     pub unless_started: Vec<String>,
 }
 
+impl QueueLoss {
+    /// Whether `forget_cluster_node` accepts this loss only with `--force`.
+    pub fn needs_force(&self) -> bool {
+        // A surviving replica may lack the latest messages, so its count proves nothing.
+        let has_messages = self.extent == Extent::Unreplicated || self.messages != Some(0);
+        // An exclusive queue ends with its client in any case.
+        has_messages && !self.queue.is_exclusive()
+    }
+}
+
 /// The losses of a command, by virtual host and queue name.
 type Losses = Result<Vec<QueueLoss>, AdminError>;
 
@@ -84,6 +94,11 @@ impl DryRun<'_> {
         };
         losses.retain(|loss| loss.messages != Some(0));
         losses
+    }
+
+    /// The reason why `drain` would refuse.
+    pub fn drain_obstacle(&self) -> Option<String> {
+        (self.0.drainer)()?.obstacle(SURVEY_TIMEOUT)
     }
 
     /// `stop` and `shutdown`. Lists only the queues that would lose a message.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::dry_run::{DryRun, Extent};
+use super::dry_run::DryRun;
 use super::{Admin, AdminError};
 use crate::Presence;
 use crate::base::data_dir::{DataDirError, is_member_dir, reset};
@@ -63,12 +63,9 @@ impl Admin {
             let Some(cluster) = self.mode.member().filter(|_| on_loss == OnLoss::Refuse) else {
                 return Ok(());
             };
-            let mut losses = DryRun(self).without_replicas_of(cluster, node);
-            // A surviving replica may lack the latest messages, so its count proves nothing.
-            losses.retain(|loss| loss.extent == Extent::Unreplicated || loss.messages != Some(0));
-            // An exclusive queue ends with its client in any case.
-            let queues = losses.iter().map(|loss| &loss.queue);
-            let ids = BTreeSet::from_iter(queues.filter(|q| !q.is_exclusive()).map(|q| q.id));
+            let losses = DryRun(self).without_replicas_of(cluster, node);
+            let losses = losses.iter().filter(|loss| loss.needs_force());
+            let ids = BTreeSet::from_iter(losses.map(|loss| loss.queue.id));
             if ids.is_empty() {
                 return Ok(());
             }

@@ -163,7 +163,7 @@ impl Drainer {
 
     /// The reason why this node cannot stop, with the queues that need it. Waits up to `timeout`
     /// for peers that are catching up.
-    fn obstacle(&self, timeout: Duration) -> Option<String> {
+    pub(crate) fn obstacle(&self, timeout: Duration) -> Option<String> {
         if self.majorities.is_only_node() {
             return None;
         }

@@ -47,6 +47,10 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     match result {
         Err(failure) if failure.code != exit::OK => {
             Progress::new(false).error(&failure.text);
+            let is_dry_run = matches!(matches.try_get_one("dry-run"), Ok(Some(&true)));
+            if is_dry_run && ![exit::USAGE, CANCELLED].contains(&failure.code) {
+                return ExitCode::from(exit::OBSTACLE);
+            }
             ExitCode::from(failure.code)
         }
         _ => ExitCode::SUCCESS,

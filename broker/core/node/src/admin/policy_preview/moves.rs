@@ -19,6 +19,14 @@ use crate::queues::reports::contents::QueueCensus;
 
 const EARLIER_MOVES: &str = "It waits for the disk space that earlier moves give back.";
 
+impl PreviewedMove {
+    /// Why the move would wait until an operator acts.
+    pub fn obstacle(&self) -> Option<&str> {
+        let reason = self.waits_for.as_deref();
+        reason.filter(|reason| *reason != EARLIER_MOVES)
+    }
+}
+
 /// The queues of one source and one destination that have not moved yet.
 struct Pending {
     source: GroupId,
