@@ -109,6 +109,9 @@ pub(crate) fn improve(reply: &mut Reply, request: &Request, target: &Target) -> 
             None
         }
         Answer::Ok(Output::Report { text, value }) if request.verb == "cluster_status" => {
+            if !request.flag("verbose") {
+                *text = crate::cluster_summary::text(value);
+            }
             text.insert_str(0, &absent_nodes(value));
             None
         }

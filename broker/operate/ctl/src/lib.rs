@@ -23,6 +23,7 @@
 mod args;
 mod banner;
 pub mod client;
+mod cluster_summary;
 pub mod columns;
 pub mod commands;
 pub mod completion;

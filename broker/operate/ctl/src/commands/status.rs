@@ -12,12 +12,12 @@ pub(super) const STATUS_TIMEOUT_S: u64 = 60;
 pub(super) const STATUS: &[Command] = &[
     command("doctor")
         .about("Lists what is wrong right now, worst first, with the commands that fix it")
-        .usage("[--vhost <vhost>] [--window <seconds>]")
-        .switches(&[integer("window")])
+        .usage("[--vhost <vhost>] [--window <seconds>] [--production]")
+        .switches(&[integer("window"), flag("production")])
         .tools(&[Diagnostics])
         .properties(&[ReadOnly, WhileStarting])
         .banner("Asking node {node} what is wrong ...")
-        .examples(&["-p nova --window 300"]),
+        .examples(&["-p nova --window 300", "--production"]),
     command("status")
         .about("Displays the status of the node")
         .usage("[--unit <unit>] [--timeout <timeout>]")
@@ -30,7 +30,8 @@ pub(super) const STATUS: &[Command] = &[
         .examples(&["--formatter json"]),
     command("cluster_status")
         .about("Displays the nodes of the cluster")
-        .usage("[--timeout <timeout>]")
+        .usage("[--verbose] [--timeout <timeout>]")
+        .switches(&[flag("verbose")])
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, WhileWaitingForPeers])
         .timeout_s(STATUS_TIMEOUT_S)
