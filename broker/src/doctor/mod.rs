@@ -4,9 +4,11 @@ mod absence;
 mod access;
 mod arguments;
 mod clients;
+pub(crate) mod health;
 mod message_keys;
 mod moves;
 pub(crate) mod probe;
+pub(crate) mod production;
 pub(crate) mod service;
 mod settings;
 mod shovels;
@@ -20,7 +22,7 @@ use std::time::Duration;
 use leveret_bytes::ClusterFeature;
 use leveret_cluster::version::NEWEST;
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
-use leveret_doctor::{Diagnosis, Facts, Scope};
+use leveret_doctor::{Facts, Scope};
 use leveret_management::{ApiSlot, Past, entries_behind};
 use leveret_node::Node;
 use leveret_stats::{MessageStats, NodeReport, QueueParts, QueueSelection};
@@ -29,6 +31,8 @@ use leveret_topology::{Overflow, QueueInfo, QueueType};
 use crate::status::query::StatusQuery;
 use crate::status::{self, queries};
 
+/// The window in seconds, unless `--window` sets another.
+pub(crate) const WINDOW_DEFAULT_S: u64 = 60;
 /// Timeout for a peer's clock. A slower answer would say little about the offset.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -38,15 +42,15 @@ pub(crate) fn sample(node: &Node) {
     absence::sample(node);
 }
 
-/// Diagnoses the cluster over the last `window_s` seconds. Blocks. With `is_remote`, the commands
-/// of the advice have no paths of this host. With `shows_keys`, findings name message keys.
-pub(crate) fn diagnose(
+/// The cluster's facts over the last `window_s` seconds. Blocks. With `is_remote`, the commands of
+/// the advice have no paths of this host. With `shows_keys`, findings name message keys.
+pub(crate) fn gather(
     node: &Node,
     scope: &Scope,
     window_s: u64,
     is_remote: bool,
     shows_keys: bool,
-) -> Diagnosis {
+) -> Facts {
     let api = node.extension::<ApiSlot>().get();
     let past = |age_ms| api.as_ref().map(|api| api.past(age_ms)).unwrap_or_default();
     let (start, middle) = (past(window_s * 1000), past(window_s * 500));
@@ -114,7 +118,7 @@ pub(crate) fn diagnose(
         .map(|(id, parts)| (id, (parts.transactions, parts.age_ms / 1000)))
         .collect();
     facts.will_keep = will_keep(node);
-    leveret_doctor::diagnose(facts, scope)
+    facts
 }
 
 /// The queues that drop messages only until the upgrade is finalized.

@@ -81,8 +81,8 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Probe {
     let has_default = node.topology().has_default_password(GUEST);
     let password = if has_default { DEFAULT_PASSWORD } else { "" };
     let is_confined = config.access.confines(GUEST, password.as_bytes());
-    let open = listeners(node).into_iter();
-    let open = open.filter(|listener| !is_confined && takes_remote_logins(listener));
+    let remote = Vec::from_iter(listeners(node).into_iter().filter(takes_remote_logins));
+    let open = remote.iter().filter(|_| !is_confined);
     let backends = node
         .rules()
         .auth()
@@ -98,6 +98,7 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Probe {
         failing_backends: failing.collect(),
         guest_listeners: open.map(|listener| listener.address.to_string()).collect(),
         file_problems: leveret_tls::status().problems,
+        setup: Some(super::production::setup(node, &remote)),
         starved_of_bytes: is_starved.then_some(config.journal.segment_size_bytes),
         weak_cookie: cookie_weakness(config).map(|weakness| match weakness {
             Weakness::WellKnown => WeakCookie::WellKnown,

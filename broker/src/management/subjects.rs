@@ -150,6 +150,10 @@ impl LocalNode for NodeSubjects {
         certificates::certificate_ends(&self.node)
     }
 
+    fn health(&self) -> Option<Arc<leveret_management::Health>> {
+        crate::doctor::health::scrape(&self.node)
+    }
+
     fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
         self.node.rules().auth()
     }

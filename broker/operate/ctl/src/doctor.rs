@@ -15,6 +15,13 @@ pub(crate) fn show(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let is_serious = match reply.as_ref().map(|reply| &reply.result) {
+        // An older node ignores the switch.
+        Ok(Answer::Ok(Output::Report { value, .. }))
+            if request.flag("production") && value.get("checklist").is_none() =>
+        {
+            let text = "--production needs a node of release 0.7.0 or later";
+            return Err(Failure::new(exit::UNAVAILABLE, text));
+        }
         Ok(Answer::Ok(Output::Report { value, .. })) => value["result"] == "serious",
         _ => false,
     };

@@ -334,7 +334,7 @@ pub struct Diagnosis {
 }
 
 impl Severity {
-    fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Severity::Notice => "notice",
             Severity::Warning => "warning",

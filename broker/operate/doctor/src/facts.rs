@@ -293,6 +293,8 @@ pub struct Probe {
     pub failing_backends: Vec<(String, String)>,
     /// What is wrong with the node's certificate and cookie files.
     pub file_problems: Vec<String>,
+    /// How the node is set up; `None` from a release that does not report it.
+    pub setup: Option<crate::production::Setup>,
     /// The size of a segment, while the journal lacks the space for one or is on its reserve.
     pub starved_of_bytes: Option<u64>,
     /// Why one of the node's cookies can be guessed.

@@ -14,6 +14,7 @@ mod diagnosis;
 pub mod facts;
 #[cfg(test)]
 mod outages;
+pub mod production;
 mod rank;
 pub mod service;
 mod shell;

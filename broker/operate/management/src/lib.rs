@@ -60,6 +60,7 @@ pub use handlers::absent::removed_features;
 pub use handlers::ctl::VISIBLE_VHOSTS;
 pub use handlers::health::queue_at_risk;
 pub use handlers::memory::memory_categories;
+pub use metrics::health::{FindingLabels, Health};
 pub use operations::parameters::parameters_of;
 pub use operations::permissions::{PermissionKind, PermissionsHandle};
 pub use operations::policies::policies_of;

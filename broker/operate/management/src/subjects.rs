@@ -26,6 +26,7 @@ use rustc_hash::FxHashMap;
 use serde_json::Value;
 use tokio::io::DuplexStream;
 
+use crate::metrics::health::Health;
 use crate::queue_figures::{Cursors, GroupChanges};
 use crate::recent_log::{LogLine, LogQuery};
 use crate::trace_request::TraceRequest;
@@ -107,6 +108,8 @@ pub trait LocalNode: Send + Sync {
     /// Each listener certificate's port, file and expiry in Unix milliseconds (`None` if
     /// unreadable).
     fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)>;
+    /// The latest diagnosis, which a call may refresh. `None` until the first one has ended.
+    fn health(&self) -> Option<Arc<Health>>;
     /// The authentication backends, or `None` if only stored users log in. Does not block.
     fn auth(&self) -> Option<&Arc<leveret_auth::Auth>>;
     /// This node's login attempts.

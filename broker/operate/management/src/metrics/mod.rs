@@ -15,6 +15,7 @@ mod delays;
 mod federation;
 mod global;
 mod groups;
+pub(crate) mod health;
 mod logs;
 mod message_keys;
 mod node;
@@ -156,6 +157,7 @@ fn of_node(
     versions::write(text, api);
     accounts::total(text, api);
     damage::write(text, api);
+    health::write(text, api);
     dedup::write(text, api);
     slices::write(text, api);
     backends::write(text, api);
