@@ -22,6 +22,7 @@ COPY --from=build /source/target/packaged/leveret /usr/bin/leveret
 COPY --from=build /source/LICENSE /source/LICENSE-THIRD-PARTY /usr/share/doc/leveret/
 COPY broker/operate/management/page/cli/rabbitmqadmin /usr/local/bin/rabbitmqadmin
 COPY broker/packaging/image/ /
+COPY broker/packaging/leveret-alerts.yml /usr/share/doc/leveret/
 COPY broker/packaging/leveret.conf /etc/leveret/leveret.conf
 # The entry point compares /etc/leveret/leveret.conf with its copy to learn whether the user replaced it.
 RUN printf '%s = %s\n' management.tcp.ip 0.0.0.0 prometheus.tcp.ip 0.0.0.0 leveret.remote_default_user true >>/etc/leveret/leveret.conf \

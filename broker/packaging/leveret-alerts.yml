@@ -26,7 +26,7 @@ groups:
       - alert: LeveretNodeDown
         expr: |
           leveret:node unless on (job, instance) up == 1
-          or on (job, rabbitmq_node) group by (job, rabbitmq_node) (leveret_doctor_findings{kind="node_down"})
+          or (group by (job, rabbitmq_node) (leveret_doctor_findings{kind="node_down"}) unless on (job, rabbitmq_node) leveret:node)
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -104,6 +104,7 @@ def test_image_boots_and_keeps_its_data_through_upgrade_and_removal(package, hos
     assert state(host, unit) == ["enabled", "active"]
     first = main_pid(host, unit)
     assert host.run(f"stat -c %U /proc/{first}; stat -c '%U %a' /var/lib/{user} /var/log/{user}").split() == [user, *[user, "750"] * 2]
+    host.run("test -s /usr/share/doc/leveret/leveret-alerts.yml")
     host.run("rabbitmqctl add_user nova secret; leveret declare jobs; leveret publish jobs kept")
     if name == "leveret":
         host.run("echo '# edited' >>/etc/leveret/leveret.conf")

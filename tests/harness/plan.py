@@ -75,7 +75,7 @@ FULL_PROGRAMS = {
     "cluster": ["ocf-tester", "xmllint", "etcd", "consul"],
     "protocols": ["haproxy"],
     "judge": ["prometheus"],
-    "http": ["prometheus", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],
+    "http": ["prometheus", "promtool", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],
     "partition": ["haproxy", "keepalived", "helm"],
 }
 

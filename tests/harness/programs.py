@@ -38,6 +38,7 @@ PRIVATE = {
     "mosquitto_sub": "mosquitto-clients",
     "ocf-tester": "resource-agents",
     "prometheus": "prometheus",
+    "promtool": "prometheus",
     "shellcheck": "shellcheck",
     "slapd": "slapd",
     "xmllint": "libxml2-utils",

@@ -161,6 +161,7 @@ def test_chart_passes_lint_and_its_selectors_match():
     monitor = objects["ServiceMonitor", "mq-leveret"]["spec"]
     assert monitor["selector"]["matchLabels"].items() <= nodes["metadata"]["labels"].items()
     assert monitor["endpoints"][0]["port"] in [port["name"] for port in nodes["spec"]["ports"]]
+    assert objects["PrometheusRule", "mq-leveret"]["spec"] == yaml.safe_load((CHART / "../../leveret-alerts.yml").read_text())
     secret = objects["Secret", "mq-leveret"]["data"]
     assert len({base64.b64decode(secret[key]) for key in ("password", "cookie")}) == 2
     assert ("Secret", "mq-leveret") not in render("auth.existingSecret=own")

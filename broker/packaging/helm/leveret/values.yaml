@@ -46,6 +46,8 @@ service:
 # Needs the Prometheus operator.
 serviceMonitor:
   enabled: false
+  # Adds the alerts. They cover every Leveret that a Prometheus scrapes, so one release is enough.
+  alerts: true
   interval: 30s
   labels: {}
 
