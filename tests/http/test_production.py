@@ -101,6 +101,9 @@ def test_cluster_is_ready_only_if_every_node_is(pytestconfig, tmp_path):
             node.settings["cluster.listen"] = f"{host}:{cluster.ports[number - 1]}"
             for at, port in enumerate(cluster.ports, 1):
                 node.settings[f"cluster_formation.classic_config.nodes.{at}"] = f"node{at}@127.0.0.{at}:{port}"
+        first.start(wait=False)
+        until(lambda: "Not ready" in ctl(first, "doctor", "--production", code=None), "the node answers")
+        assert set(failed(first, "serious")) == {"all_nodes_checked"}
         cluster.start()
         until(lambda: ctl(first, "--quiet", "doctor", "--production", code=None).startswith("Ready for production"), "the cluster is ready")
         assert set(failed(first, "warning", code=0)) >= {"host_names", "separate_hosts", "supervisor"}

@@ -68,6 +68,17 @@ fn host(node: &Node) -> &str {
 
 /// The checks that need no diagnosis.
 pub(super) fn of_setup(facts: &Facts, usage: &Usage) -> Vec<Check> {
+    // The metadata of such a node are empty or outdated.
+    if facts.not_started.is_some() {
+        let summary = "This node has not finished starting, so it cannot check the cluster.";
+        let advice = "Run this command again once it serves.";
+        return vec![check(
+            "all_nodes_checked",
+            Serious,
+            Some(summary.to_owned()),
+            advice,
+        )];
+    }
     let mut checks = hosts(facts);
     checks.extend(resources(facts));
     checks.extend(access(facts, usage));
