@@ -74,7 +74,7 @@ FULL_PROGRAMS = {
     "interop": ["epmd", "chromium"],
     "cluster": ["ocf-tester", "xmllint", "etcd", "consul"],
     "judge": ["prometheus"],
-    "http": ["prometheus", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],
+    "http": ["prometheus", "promtool", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],
     "partition": ["haproxy", "keepalived", "helm", "prometheus"],
 }
 
