@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use leveret_management::{LogLine, LogQuery, Severity};
+use leveret_management::{LogLine, LogQuery, Severity, Words};
 use parking_lot::Mutex;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
@@ -64,8 +64,8 @@ pub(crate) fn lines(query: &LogQuery) -> Vec<LogLine> {
 }
 
 fn select(mut lines: Vec<Arc<LogLine>>, query: &LogQuery) -> Vec<LogLine> {
-    let search = query.search.to_lowercase();
-    lines.retain(|line| line.level >= query.level && line.message.to_lowercase().contains(&search));
+    let search = Words::new(&query.search);
+    lines.retain(|line| line.level >= query.level && search.are_in(&line.message));
     lines.sort_unstable_by_key(|line| line.number);
     let older = lines.len().saturating_sub(query.limit);
     let newest = lines.into_iter().skip(older);

@@ -9,8 +9,8 @@ use leveret_calls::{Metrics, Summary};
 use leveret_config::Config;
 use leveret_ctl::salt;
 use leveret_management::{
-    Calls, Cluster, Commands, Connections, Cursors, GroupChanges, Links, LocalNode, LogLine,
-    LogQuery, Messages, Metadata, Peek, Queues, Reach, Streams, TraceRequest, Traffic,
+    Calls, Cluster, Commands, Connections, Cursors, GroupChanges, ImportReport, Links, LocalNode,
+    LogLine, LogQuery, Messages, Metadata, Peek, Queues, Reach, Streams, TraceRequest, Traffic,
 };
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
@@ -24,7 +24,8 @@ use leveret_stats::{
 };
 use leveret_storage::Location;
 use leveret_topology::{
-    Actor, Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
+    Actor, Command, DeclareQueue, Expectation, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal,
+    Topology,
 };
 use parking_lot::{Mutex, RwLockReadGuard};
 use rustc_hash::FxHashMap;
@@ -66,8 +67,9 @@ impl Metadata for NodeSubjects {
         self.node.topology()
     }
 
-    fn commit(&self, command: &leveret_topology::Command) -> Result<(), Refusal> {
-        let (_, durable) = self.node.metadata().submit_and_wait(command)?;
+    fn commit(&self, command: &Command, expectation: Option<&Expectation>) -> Result<(), Refusal> {
+        let metadata = self.node.metadata();
+        let (_, durable) = metadata.submit_and_wait_if(command, expectation)?;
         self.wait(durable)
     }
 
@@ -79,11 +81,17 @@ impl Metadata for NodeSubjects {
         Ok(serde_json::json!(preview))
     }
 
-    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<Vec<String>, String> {
-        let imported = self.node.definitions().import(file, vhost, Some(user))?;
+    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<ImportReport, String> {
+        let definitions = self.node.definitions();
+        let (imported, warnings) = definitions.import_with_warnings(file, vhost, Some(user))?;
         self.wait(imported.durable)
             .map_err(|refusal| refusal.text)?;
-        Ok(imported.default_passwords)
+        Ok(ImportReport {
+            objects: imported.count,
+            changed: imported.changed,
+            default_passwords: imported.default_passwords,
+            warnings,
+        })
     }
 
     fn check_parameter(&self, command: &Command, actor: &Actor<'_>) -> Result<(), Refusal> {

@@ -135,6 +135,8 @@ features! {
         UndrainedPlacement = 10,
         /// One command creates a virtual host and its default limits.
         VhostWithLimits = 10,
+        /// A change may depend on the value that its proposer has seen.
+        Expectations = 10,
         /// The metadata records which definitions a start has imported.
         ImportedDefinitions = 10,
         /// The pattern of a policy that is set means what it means in RabbitMQ.

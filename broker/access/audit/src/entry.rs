@@ -207,6 +207,8 @@ impl Query {
     }
 
     fn matches(&self, entry: &Entry) -> bool {
+        /// Limit on the words of a search. Further ones are ignored.
+        const WORDS_MAX: usize = 32;
         let texts = [
             entry.result.as_str(),
             entry.origin.via.as_str(),
@@ -219,10 +221,11 @@ impl Query {
             &entry.details,
             &entry.reason,
         ];
-        let occurs = |word: &String| texts.iter().any(|text| text.to_lowercase().contains(word));
+        let occurs = |word: &str| texts.iter().any(|text| text.to_lowercase().contains(word));
+        let all_occur = |search: &String| search.split_whitespace().take(WORDS_MAX).all(occurs);
         self.user.as_ref().is_none_or(|it| *it == entry.origin.user)
             && self.vhost.as_ref().is_none_or(|it| *it == entry.vhost)
-            && self.search.as_ref().is_none_or(occurs)
+            && self.search.as_ref().is_none_or(all_occur)
     }
 
     /// The newest matching entries, each once and oldest first, within the bounds of one trail.

@@ -31,6 +31,7 @@ mod definitions;
 mod delay;
 mod dispatch;
 mod durability;
+mod expectation;
 mod history;
 mod incoming;
 pub mod json_input;
@@ -84,6 +85,7 @@ pub use definitions::{
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, belongs_to_exchange, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};
+pub use expectation::{Expectation, Replaceable};
 pub use history::is_history_queue;
 pub use like::LikePattern;
 pub use limits::VhostLimits;

@@ -59,13 +59,10 @@ fn command(body: &[u8]) -> Option<Action> {
 
 /// Runs a handler and records its result, even if the client has disconnected meanwhile. Blocks.
 /// `handler` returns `None` if it has changed nothing and will run again.
-pub(crate) fn run(
-    call: &Call,
-    route: &str,
-    handler: impl FnOnce() -> Option<Result>,
-) -> Option<Result> {
+pub(crate) fn run(call: &Call, handler: impl FnOnce() -> Option<Result>) -> Option<Result> {
+    let route = call.route;
     let trail = call.api.node.audit();
-    let is_dry_run = has_dry_run(route) && call.guard("dry_run").unwrap_or(false);
+    let is_dry_run = has_dry_run(call.method, route) && call.guard("dry_run").unwrap_or(false);
     if is_dry_run || !is_audited(call.method, route) {
         return handler();
     }

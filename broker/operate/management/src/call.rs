@@ -6,20 +6,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_config::ApiStatistics;
 use leveret_stats::{INTERVAL_MS, Range, Ranges, Window};
-use leveret_topology::{Topology, VHost};
-use parking_lot::RwLockReadGuard;
+use leveret_topology::{Expectation, Topology, VHost};
+use parking_lot::{Mutex, RwLockReadGuard};
 use serde_json::{Map, Value};
 use tokio::runtime::Handle;
 
 use crate::amqp::{Channel, Closed, Login};
 use crate::api::Api;
+use crate::conditions::Condition;
 use crate::json;
 use crate::list::{Columns, View};
 use crate::login::Caller;
 use crate::operations::Operations;
 use crate::operations::vhosts::VhostHandle;
 use crate::reply::{Failure, Reply, Result};
-use crate::subjects::Metadata;
 
 /// An authorized request. Handlers run on a blocking thread.
 pub struct Call {
@@ -29,6 +29,8 @@ pub struct Call {
     pub caller: Caller,
     /// `GET` (also for HEAD), `PUT`, `POST` or `DELETE`.
     pub method: &'static str,
+    /// The route's path, with names in braces.
+    pub route: &'static str,
     /// The request path.
     pub path: String,
     /// The path parameters.
@@ -39,6 +41,10 @@ pub struct Call {
     pub statistics: ApiStatistics,
     /// The `x-reason` header.
     pub reason: Option<String>,
+    /// The condition of a change.
+    pub condition: Option<Condition>,
+    /// The same for the metadata, until the first command takes it.
+    pub expectation: Mutex<Option<Expectation>>,
     /// The body.
     pub body: Bytes,
     /// The runtime for async work.
@@ -191,12 +197,12 @@ impl Call {
     }
 
     /// The operations that the API shares with the CLI.
-    pub(crate) fn operations(&self) -> Operations<&dyn Metadata> {
-        Operations(&*self.api.metadata)
+    pub(crate) fn operations(&self) -> Operations<&Call> {
+        Operations(self)
     }
 
     /// The virtual host in the path, for a change of one of its settings.
-    pub(crate) fn parent_vhost(&self) -> Result<VhostHandle<&dyn Metadata>> {
+    pub(crate) fn parent_vhost(&self) -> Result<VhostHandle<&Call>> {
         let found = self.operations().vhost(self.vhost());
         found.map_err(|_| Failure::not_found("vhost_not_found"))
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::header::{CONTENT_TYPE, ORIGIN};
+use axum::http::header::{CONTENT_TYPE, ETAG, ORIGIN};
 use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use leveret_config::CorsSettings;
@@ -59,6 +59,7 @@ pub(crate) async fn serve(
             Method::DELETE,
         ])
         .allow_headers(AllowHeaders::mirror_request())
+        .expose_headers([ETAG])
         .max_age(Duration::from_secs(settings.max_age_s))
         .call(request)
         .await

@@ -24,6 +24,7 @@ mod api;
 mod audit;
 mod call;
 pub mod checks;
+mod conditions;
 mod cors;
 mod external;
 mod handlers;
@@ -53,6 +54,7 @@ mod trace_request;
 #[allow(clippy::disallowed_methods, reason = "trace files are not simulated")]
 mod traces;
 mod waiting;
+mod words;
 
 pub use api::{Api, ApiSlot};
 pub use audit::audit_json;
@@ -74,10 +76,11 @@ pub use recent_log::{LogLine, LogQuery, Severity};
 pub use server::Http;
 pub use shares::CONNECTIONS_MAX;
 pub use subjects::{
-    Calls, Cluster, Commands, Connections, Links, LocalNode, MessageRequest, Messages, Metadata,
-    Queues, Reach, Streams, Traffic,
+    Calls, Cluster, Commands, Connections, ImportReport, Links, LocalNode, MessageRequest,
+    Messages, Metadata, Queues, Reach, Streams, Traffic,
 };
 pub use text::plain_time;
 pub use trace_request::TraceRequest;
 pub use traces::{THREADS as TRACE_THREADS, Traces};
 pub use waiting::{Peek, Shown};
+pub use words::Words;

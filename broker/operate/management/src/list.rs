@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use crate::pattern::Pattern;
 use crate::reply::{Failure, Reply, Result};
 use crate::stream::Pieces;
+use crate::words::Words;
 
 /// The default page size.
 const PAGE_SIZE_DEFAULT: usize = 100;
@@ -28,13 +29,15 @@ struct Page {
 enum Filter {
     Part(String),
     Pattern(Pattern),
+    Words(Words),
 }
 
 /// The fields that a filter searches: an item's name and the name of its client. A consumer has no
 /// name, so its tag, queue and channel count.
-const FILTERED: [&str; 6] = [
+const FILTERED: [&str; 7] = [
     "name",
     "user_provided_name",
+    "client_id",
     "channel_details.user_provided_name",
     "consumer_tag",
     "queue.name",
@@ -47,6 +50,7 @@ impl Filter {
         match self {
             Filter::Part(part) => rows.retain(|row| name(row).to_lowercase().contains(part)),
             Filter::Pattern(pattern) => pattern.retain(rows, name)?,
+            Filter::Words(words) => rows.retain(|row| words.are_in(name(row))),
         }
         Ok(())
     }
@@ -344,7 +348,7 @@ fn page(query: &[(String, String)]) -> Result<Option<Page>> {
     };
     let name = value(query, "name").filter(|name| !name.is_empty());
     let name = match name {
-        None => None,
+        None => value(query, "words").map(|words| Filter::Words(Words::new(words))),
         Some(pattern) if value(query, "use_regex") == Some("true") => {
             let pattern = Pattern::new(pattern, true).ok_or_else(invalid)?;
             Some(Filter::Pattern(pattern))

@@ -29,7 +29,7 @@ pub enum Severity {
 /// Selects log lines.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LogQuery {
-    /// A text that the message contains, in any case.
+    /// The [`Words`](crate::Words) that the message contains.
     pub search: String,
     /// The least severe level.
     pub level: Severity,

@@ -85,6 +85,11 @@ impl Failure {
         Failure::new(404, "not_found", reason)
     }
 
+    /// 412.
+    pub(crate) fn precondition_failed(reason: impl Into<Value>) -> Failure {
+        Failure::new(412, "precondition_failed", reason)
+    }
+
     /// 401 for a known user who lacks permission.
     pub(crate) fn not_authorised(reason: impl Into<Value>) -> Failure {
         Failure::new(401, "not_authorised", reason)
@@ -110,7 +115,7 @@ impl From<OperationError> for Failure {
         match error {
             NoUser(_) | NoVhost(_) | NoParameter => Failure::missing(),
             WeakPassword(_) => Failure::bad_request("credential_validation_failed"),
-            Protected(refusal) => Failure::new(412, "precondition_failed", refusal.text),
+            Protected(refusal) | Changed(refusal) => Failure::precondition_failed(refusal.text),
             Refused(refusal) => refusal.into(),
             NotYetDurable => Failure::new(503, "service_unavailable", error.to_string()),
             UserExists(_)

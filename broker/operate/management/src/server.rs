@@ -27,6 +27,7 @@ use self::body::body_of;
 use self::scrape::scrape;
 pub use crate::api::Api;
 use crate::call::Call;
+use crate::conditions::{self, Condition};
 use crate::cors::AllowedOrigin;
 use crate::handlers::health;
 use crate::login::{self, Access, Caller, Credentials, Peer, check, log_in};
@@ -417,10 +418,17 @@ async fn answer(
         Ok(body) => body,
         Err(failure) => return reject(&user, failure),
     };
+    let condition = match Condition::of(method, &headers) {
+        Ok(condition) => condition,
+        Err(failure) => return reject(&user, failure),
+    };
     let call = Call {
         api,
         caller,
         method,
+        route: route.path,
+        condition,
+        expectation: Default::default(),
         path,
         params,
         query,
@@ -450,17 +458,22 @@ async fn handle(
         let shared = Arc::clone(&call);
         // Rendering a long list is blocking work too.
         let work = move || {
+            let tag = conditions::tag(&shared);
             let attempt = || {
-                let reply = handler(&shared);
+                let reply = conditions::prepare(&shared).and_then(|()| handler(&shared));
                 let runs_again =
                     shared.caller.has_unresolved() && (shared.method == "GET" || reply.is_err());
                 (!runs_again).then_some(reply)
             };
-            let Some(reply) = audit::run(&shared, route.path, attempt) else {
+            let Some(reply) = audit::run(&shared, attempt) else {
                 return Ok(None);
             };
             // The permit is held until here even if the client has gone meanwhile.
-            Ok(Some(reply?.into_response_with(permit)))
+            let mut response = reply?.into_response_with(permit);
+            if let Some(tag) = tag {
+                response.headers_mut().insert(header::ETAG, tag);
+            }
+            Ok(Some(response))
         };
         match blocking(work).await? {
             Some(response) => return Ok(response),

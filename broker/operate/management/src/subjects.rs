@@ -19,7 +19,8 @@ use leveret_stats::{
     VhostReport, WaitReport, Window,
 };
 use leveret_topology::{
-    Actor, Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
+    Actor, Command, DeclareQueue, Expectation, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal,
+    Topology,
 };
 use parking_lot::RwLockReadGuard;
 use rustc_hash::FxHashMap;
@@ -56,18 +57,30 @@ pub struct MessageRequest<'a> {
     pub body: &'a [u8],
 }
 
+/// What an import of definitions has done.
+#[derive(Debug, Default)]
+pub struct ImportReport {
+    /// The number of imported objects.
+    pub objects: usize,
+    /// The number of those that were created or changed.
+    pub changed: usize,
+    /// A line for each user who has got the default password.
+    pub default_passwords: Vec<String>,
+    /// A line for each part of the file that did not take effect as written.
+    pub warnings: Vec<String>,
+}
+
 /// The metadata, and the rules for changing it.
 pub trait Metadata: Send + Sync {
     /// The metadata.
     fn topology(&self) -> RwLockReadGuard<'_, Topology>;
-    /// Applies a command, and waits until it is durable.
-    fn commit(&self, command: &Command) -> Result<(), Refusal>;
+    /// Applies a command if `expectation` holds, and waits until it is durable.
+    fn commit(&self, command: &Command, expectation: Option<&Expectation>) -> Result<(), Refusal>;
     /// What a command that sets or deletes a policy would do, in the API's format.
     fn preview_policy(&self, command: &Command) -> Result<Value, Refusal>;
     /// Imports definitions, whole or into one virtual host. `user` gets all permissions in new
-    /// virtual hosts. On an error, the objects before the refused one are imported. Returns a line
-    /// for each user who has got the default password.
-    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<Vec<String>, String>;
+    /// virtual hosts. On an error, the objects before the refused one are imported.
+    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<ImportReport, String>;
     /// Checks that a user may set a parameter. A shovel must be valid, and the user must have
     /// access to the virtual hosts that it names.
     fn check_parameter(&self, command: &Command, actor: &Actor<'_>) -> Result<(), Refusal>;

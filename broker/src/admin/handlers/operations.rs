@@ -71,7 +71,9 @@ pub(super) fn worded(error: OperationError) -> Failure {
         NoUser(_) => exit::NO_USER,
         NoParameter => exit::UNAVAILABLE,
         UserExists(_) | WeakPassword(_) => exit::SOFTWARE,
-        EmptyUserName | NameTooLong | Protected(_) | UnknownStrategy(_) => exit::DATA_ERROR,
+        EmptyUserName | NameTooLong | Protected(_) | Changed(_) | UnknownStrategy(_) => {
+            exit::DATA_ERROR
+        }
         NotYetDurable => exit::TEMPORARY,
     };
     Failure::new(code, error.to_string())

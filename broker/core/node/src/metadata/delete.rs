@@ -5,7 +5,7 @@
 
 use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::{Command, QueueInfo, Refusal};
+use leveret_topology::{Command, QueueInfo, Refusal, Topology};
 
 use crate::queues::UnusedQueues;
 use crate::{FollowUp, MetadataLog};
@@ -42,7 +42,7 @@ impl MetadataLog {
         };
         let mut messages = 0;
         let mut is_marked = false;
-        let submitted = self.submit_local_if(&Command::DeleteQueue(delete), || {
+        let submitted = self.submit_local_if(&Command::DeleteQueue(delete), |_| {
             group.with_machine(|machine| {
                 let Some(state) = machine.queue(id) else {
                     return Ok(());
@@ -80,7 +80,7 @@ impl UnusedQueues for MetadataLog {
         };
         let keeps_letters = ClusterFeature::KeptMessages.is_on(&self.base) && is_overdue();
         delete.keeps_letters = keeps_letters;
-        let is_unused = || {
+        let is_unused = |_: &Topology| {
             let mut may_go = false;
             if let Some(group) = self.queues.group(queue.group) {
                 (may_go, follow_up) = group.with(|machine, store, effects| {

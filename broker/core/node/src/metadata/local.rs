@@ -15,7 +15,7 @@ use leveret_cluster::log::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
-use leveret_topology::{Command, Outcome, Refusal, Unfinished};
+use leveret_topology::{Command, Outcome, Refusal, Topology, Unfinished};
 
 use super::internal_error;
 use super::slices::slice_objects;
@@ -34,7 +34,7 @@ impl MetadataLog {
         &self,
         command: &Command,
     ) -> Result<(Outcome, Option<Location>), Refusal> {
-        self.off_worker_if_long(command, || self.submit_local_if(command, || Ok(())))
+        self.off_worker_if_long(command, || self.submit_local_if(command, |_| Ok(())))
     }
 
     /// Like [`Self::submit_local`], but first calls `check` under the topology's write lock, where no
@@ -42,7 +42,7 @@ impl MetadataLog {
     pub(crate) fn submit_local_if(
         &self,
         command: &Command,
-        check: impl FnOnce() -> Result<(), Refusal>,
+        check: impl FnOnce(&Topology) -> Result<(), Refusal>,
     ) -> Result<(Outcome, Option<Location>), Refusal> {
         if !self.mode.is_standalone() {
             // A member's next start could not replay the record.
@@ -55,7 +55,7 @@ impl MetadataLog {
         let mut metadata = self.base.topology.lock_metadata();
         let index = metadata.next_index;
         let mut topology = self.base.topology.write();
-        check()?;
+        check(&topology)?;
         topology.check_ending_queues(command)?;
         let durable = command.is_durable(&topology);
         let before = self.base.events.before(command, &topology);

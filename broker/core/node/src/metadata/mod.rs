@@ -25,7 +25,8 @@ mod slices;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_topology::{CloseConnection, Command, Outcome, OwnerId, Refusal};
+use leveret_bytes::ClusterFeature;
+use leveret_topology::{CloseConnection, Command, Expectation, Outcome, OwnerId, Refusal};
 
 use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::base::topology::log::internal_error;
@@ -156,9 +157,24 @@ impl MetadataLog {
     /// Returns the topology's refusal, or an internal error if there is no majority or none answers
     /// within a minute.
     pub fn submit_and_wait(&self, command: &Command) -> Proposed {
+        self.submit_and_wait_if(command, None)
+    }
+
+    /// Like [`Self::submit_and_wait`], but applies the command only if `expectation` holds then.
+    ///
+    /// # Errors
+    /// As [`Self::submit_and_wait`] and [`Expectation::check`].
+    pub fn submit_and_wait_if(
+        &self,
+        command: &Command,
+        expectation: Option<&Expectation>,
+    ) -> Proposed {
         self.check_proposal(command, 0)?;
         let new_vhost = self.new_vhost(command);
-        let proposed = self.submit_chain(&[command]).pop();
+        let proposed = match expectation {
+            Some(expectation) => self.submit_expecting(command, expectation),
+            None => self.submit_chain(&[command]).pop(),
+        };
         let (outcome, mut durable) = proposed.ok_or_else(|| {
             internal_error("the metadata log returned no result for the change")
         })??;
@@ -166,6 +182,27 @@ impl MetadataLog {
             durable = durable.max(self.submit_vhost_defaults(vhost)?);
         }
         Ok((outcome, durable))
+    }
+
+    fn submit_expecting(&self, command: &Command, expectation: &Expectation) -> Option<Proposed> {
+        if self.cluster().is_none() {
+            let command = self.completed(command);
+            let apply = || self.submit_local_if(&command, |topology| expectation.check(topology));
+            return Some(self.off_worker_if_long(&command, apply));
+        }
+        if ClusterFeature::Expectations.is_on(&self.base) {
+            let mut results = self.submit_chain(&[&Command::Expect(expectation.clone()), command]);
+            // Otherwise the command is too large to share an entry.
+            if !matches!(results[..], [Ok(_)]) {
+                return results.pop();
+            }
+        }
+        // This check misses a change that is still in flight.
+        let checked = expectation.check(&self.base.topology());
+        match checked {
+            Ok(()) => self.submit_chain(&[command]).pop(),
+            Err(refusal) => Some(Err(refusal)),
+        }
     }
 
     /// Like [`Self::submit_and_wait`] for the session changes of a backup, which that refuses.

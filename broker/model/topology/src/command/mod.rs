@@ -12,6 +12,7 @@ use serde_json::Value;
 pub use self::declares::{DelayChoices, QueueChoices};
 pub(crate) use self::payloads::*;
 use crate::codec::parameters::ShovelId;
+use crate::expectation::Expectation;
 use crate::model::{Name, QueueId};
 use crate::paused_links::LinkId;
 use crate::placement::PlacementChange;
@@ -82,6 +83,9 @@ pub enum Command {
     SetGlobalParameter(SetGlobalParameter),
     /// Deletes a global parameter.
     ClearGlobalParameter(ClearGlobalParameter),
+    /// Changes nothing, and is refused unless an object has the expected value. That also refuses
+    /// the rest of its chain. It needs cluster version 10.
+    Expect(Expectation),
     /// A node of the cluster has started.
     NodeUp(NodeUp),
     /// Marks a node down, and deletes the exclusive queues of its connections.

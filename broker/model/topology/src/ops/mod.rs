@@ -89,6 +89,7 @@ impl Topology {
             Command::ClearParameter(command) => self.apply_clear_parameter(command),
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),
             Command::ClearGlobalParameter(command) => self.apply_clear_global_parameter(command),
+            Command::Expect(expectation) => expectation.check(self).map(|()| Outcome::default()),
             Command::PauseLink(link) => self.apply_resolved(index, &link.pause()),
             Command::ResumeLink(link) => self.apply_resolved(index, &link.resume()),
             Command::ChangeTask(change) => {

@@ -7,7 +7,6 @@ use crate::json;
 use crate::operations::permissions::PermissionKind::{self, Resource, Topic};
 use crate::operations::permissions::PermissionsHandle;
 use crate::reply::{Failure, Reply, Result};
-use crate::subjects::Metadata;
 
 /// The permissions of the user and the virtual host in the path, as far as the path names them.
 fn selected(call: &Call, kind: PermissionKind) -> Result<Vec<Value>> {
@@ -21,7 +20,7 @@ fn existing(call: &Call, kind: PermissionKind) -> Result<Vec<Value>> {
     found.ok_or_else(Failure::missing)
 }
 
-fn permissions(call: &Call) -> Result<PermissionsHandle<&dyn Metadata>> {
+fn permissions(call: &Call) -> Result<PermissionsHandle<&Call>> {
     let found = call
         .operations()
         .permissions(call.param("user"), call.vhost());

@@ -2,7 +2,9 @@
 
 use leveret_bytes::decode_text;
 use leveret_topology::{Sections, Topology, json_input};
+use serde_json::json;
 
+use super::import_preview::preview;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 use crate::stream::Pieces;
@@ -83,26 +85,38 @@ pub fn import(call: &Call) -> Result {
     }
     let body = uploaded(&call.body).unwrap_or(&call.body);
     let text = decode_text(body).map_err(|error| Failure::bad_request(error.to_string()))?;
-    if text.trim().is_empty() {
+    let is_dry_run = call.guard("dry_run")?;
+    let is_empty = text.trim().is_empty();
+    if is_empty && !is_dry_run && !call.is_set("report") {
         return Ok(Reply::Done);
     }
     let body = text.as_bytes();
-    if json_input::check_syntax(body).is_err() {
+    if !is_empty && json_input::check_syntax(body).is_err() {
         return Err(Failure::bad_request("failed_to_parse_json"));
     }
     if let Some(vhost) = vhost.filter(|_| !call.is_set("force")) {
         check_one_vhost(&text, vhost)?;
     }
     crate::restrictions::check_import(&call.api.config().restrictions.api, &text, vhost)?;
-    let warnings = call
+    if is_dry_run {
+        return preview(call, &text, vhost);
+    }
+    let report = call
         .api
         .metadata
         .import(body, vhost, &call.caller.name)
         .map_err(Failure::bad_request)?;
+    let mut warnings = report.default_passwords;
+    if call.is_set("report") {
+        warnings.extend(report.warnings);
+        return Ok(Reply::Json(json!({
+            "objects": report.objects, "changed": report.changed, "warnings": warnings,
+        })));
+    }
     if warnings.is_empty() {
         return Ok(Reply::Done);
     }
-    Ok(Reply::Json(serde_json::json!({ "warnings": warnings })))
+    Ok(Reply::Json(json!({ "warnings": warnings })))
 }
 
 #[cfg(test)]

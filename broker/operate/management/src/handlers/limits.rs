@@ -8,7 +8,6 @@ use crate::json;
 use crate::operations::named_limits;
 use crate::operations::users::UserHandle;
 use crate::reply::{Failure, Reply, Result};
-use crate::subjects::Metadata;
 
 fn vhost_item(call: &Call, vhost: &VHost) -> Value {
     let messages = &call.api.messages;
@@ -77,7 +76,7 @@ pub fn delete_of_vhost(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-fn user(call: &Call) -> Result<UserHandle<&dyn Metadata>> {
+fn user(call: &Call) -> Result<UserHandle<&Call>> {
     let found = call.operations().user(call.param("user"));
     found.map_err(|_| Failure::not_found("user_not_found"))
 }

@@ -15,6 +15,7 @@ pub mod exchanges;
 pub mod federation;
 pub mod groups;
 pub mod health;
+mod import_preview;
 pub mod limits;
 mod link_users;
 pub mod memory;

@@ -114,12 +114,13 @@ fn delete_of(call: &Call, operator: bool) -> Result {
     Ok(Reply::Done)
 }
 
-/// Whether the PUT and the DELETE of a route take the parameter `dry_run`.
-pub(crate) fn has_dry_run(route: &str) -> bool {
-    matches!(
-        route,
-        "/policies/{vhost}/{name}" | "/operator-policies/{vhost}/{name}"
-    )
+/// Whether a request takes the parameter `dry_run`.
+pub(crate) fn has_dry_run(method: &str, route: &str) -> bool {
+    match route {
+        "/policies/{vhost}/{name}" | "/operator-policies/{vhost}/{name}" => method != "GET",
+        "/definitions" | "/definitions/{vhost}" | "/all-configuration" => method == "POST",
+        _ => false,
+    }
 }
 
 pub fn list(call: &Call) -> Result {

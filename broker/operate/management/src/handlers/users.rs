@@ -172,7 +172,12 @@ pub(crate) fn put(call: &Call) -> Result {
     let (password, tags) = (password(call, &body)?, user_tags(&body)?);
     let (limits, permissions) = (limits(&body)?, permissions(call, &body)?);
     let operations = call.operations();
-    let made = operations.put_user(name, password, &tags)?;
+    let made = if json::flag(&body, "keep_password")? {
+        operations.user(name)?.update(None, Some(&tags))?;
+        false
+    } else {
+        operations.put_user(name, password, &tags)?
+    };
     if let Some(limits) = limits {
         operations.user(name)?.set_limits(limits.clone())?;
     }

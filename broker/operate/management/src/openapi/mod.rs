@@ -324,7 +324,11 @@ fn operation(path: &str, op: &Op) -> Value {
         for (name, about, schema) in [
             ("user", "Only the requests of this user.", text()),
             ("vhost", "Only the requests in this virtual host.", text()),
-            ("search", "Only the entries that contain this text.", text()),
+            (
+                "search",
+                "Only the entries that contain these words.",
+                text(),
+            ),
             ("limit", "Only this many of the newest entries.", positive),
         ] {
             parameters
@@ -337,7 +341,7 @@ fn operation(path: &str, op: &Op) -> Value {
         parameters
             .push(json!({"name": "id", "in": "query", "description": about, "schema": schema}));
     }
-    if op.method != "GET" && crate::handlers::policies::has_dry_run(path) {
+    if crate::handlers::policies::has_dry_run(op.method, path) {
         let about = "`true`: changes nothing, and answers with what the request would do.";
         let schema = json!({"type": "string", "enum": ["true", "false"]});
         parameters.push(
@@ -364,6 +368,12 @@ fn operation(path: &str, op: &Op) -> Value {
         let schema = json!({"type": "string"});
         parameters
             .push(json!({"name": "force", "in": "query", "description": about, "schema": schema}));
+    }
+    if answers::kind_of(op.method, path) == Some("Import") {
+        let about = "`true`: answers with the numbers of objects, and with all warnings.";
+        let schema = json!({"type": "string"});
+        parameters
+            .push(json!({"name": "report", "in": "query", "description": about, "schema": schema}));
     }
     if op.method == "GET" && answers::kind_of(op.method, path) == Some("Definitions") {
         let about = "`true`: with the passwords in the URIs of shovels and federation upstreams.";
@@ -396,7 +406,10 @@ fn operation(path: &str, op: &Op) -> Value {
     }
     if op.method == "DELETE" {
         add("202", json!({"description": "Will be done."}));
-        add("412", refusal("Protected from deletion."));
+    }
+    if op.method == "PUT" || op.method == "DELETE" {
+        let about = "`If-Match` or `If-None-Match` does not hold, or protected from deletion.";
+        add("412", refusal(about));
     }
     add("400", refusal("Malformed, or refused by the broker."));
     add("401", refusal("Not logged in, or not allowed."));

@@ -11,6 +11,11 @@ pub(super) fn paging() -> Vec<Value> {
         parameter("page", "The page; all items if it is not given.", page(1)),
         parameter("page_size", "Items of a page.", page(500)),
         parameter("name", "What the name has to contain.", text()),
+        parameter(
+            "words",
+            "In place of `name`: words that it has to contain.",
+            text(),
+        ),
         parameter("use_regex", "`true`: `name` is a pattern.", text()),
         parameter("sort", "The column, as a path of names.", text()),
         parameter("sort_reverse", "`true`: downwards.", text()),
@@ -96,7 +101,7 @@ pub(super) fn log_filter() -> Vec<Value> {
     vec![
         parameter(
             "search",
-            "Only the lines that contain this text.",
+            "Only the lines that contain these words.",
             json!({"type": "string"}),
         ),
         parameter(

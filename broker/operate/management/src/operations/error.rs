@@ -23,6 +23,8 @@ pub enum OperationError {
     WeakPassword(String),
     /// The virtual host is protected from deletion.
     Protected(Refusal),
+    /// The object is not as the request's condition expects it.
+    Changed(Refusal),
     /// A new replica cannot have this membership.
     UnsupportedMembership(String),
     /// `grow` has no such strategy.
@@ -57,7 +59,9 @@ impl fmt::Display for OperationError {
                 f,
                 "strategy '{name}' is not recognised: it is 'all' or 'even'"
             ),
-            Self::Protected(refusal) | Self::Refused(refusal) => f.write_str(&refusal.text),
+            Self::Protected(refusal) | Self::Changed(refusal) | Self::Refused(refusal) => {
+                f.write_str(&refusal.text)
+            }
             Self::NotYetDurable => f.write_str("the change was made but is not on disk yet"),
         }
     }

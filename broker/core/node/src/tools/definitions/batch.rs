@@ -24,8 +24,6 @@ pub(super) struct Import<'a> {
     base: &'a Base,
     metadata: &'a MetadataLog,
     pub(super) imported: Imported,
-    /// The number of objects that were created or changed.
-    pub(super) changed: usize,
     pub(super) warnings: Vec<String>,
     /// The bindings whose source or destination was missing. A later file may declare it.
     pub(super) unbound: Vec<(ImportStep, Refusal)>,
@@ -68,7 +66,6 @@ impl<'a> Import<'a> {
             base,
             metadata,
             imported: Imported::default(),
-            changed: 0,
             warnings: Vec::new(),
             unbound: Vec::new(),
             batch: Vec::new(),
@@ -152,7 +149,7 @@ impl<'a> Import<'a> {
         match proposed {
             Ok((outcome, durable)) if outcome.changed => {
                 audit(&step);
-                self.changed += 1;
+                self.imported.changed += 1;
                 self.imported.count += 1;
                 self.imported.durable = self.imported.durable.max(durable);
             }

@@ -29,6 +29,8 @@ use crate::{Base, MetadataLog, Queues, Rules};
 pub struct Imported {
     /// The number of imported objects.
     pub count: usize,
+    /// The number of those that were created or changed.
+    pub changed: usize,
     /// The location that must be durable before the caller reports success.
     pub durable: Option<Location>,
     /// A line for each user who has got the default password. The caller shows them.
@@ -245,7 +247,7 @@ impl Definitions {
             .wait_for_propagation()
             .map_err(ImportError::NotPropagated)?;
         import.imported.durable = import.imported.durable.max(self.metadata.unsynced_change());
-        let (objects, changed) = (import.imported.count, import.changed);
+        let (objects, changed) = (import.imported.count, import.imported.changed);
         leveret_audit::note(&format!("objects={objects} changed={changed}"));
         let imported = std::mem::take(&mut import.imported);
         let mut warnings = std::mem::take(&mut import.warnings);
