@@ -148,7 +148,7 @@ def test_page_shows_keys_and_offers_their_settings(chromium, launch):
         page.log_in()
         page.ready("")
         page.open("policies")
-        expect(page.unfold("Add or change a policy").get_by_role("button", name="key-delivery-rate")).to_be_visible()
+        expect(page.unfold("Add a policy").get_by_role("button", name="key-delivery-rate")).to_be_visible()
         page.open("queues")
         form = page.unfold("Add a queue")
         form.get_by_label("Name").fill("made")

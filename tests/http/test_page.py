@@ -341,13 +341,13 @@ def test_upstream_is_set_and_its_link_is_shown(managed, host, page, api):
     assert api.put(f"/exchanges/{q(host)}/fed", {"type": "fanout"}).status == 201
     assert api.put(f"/policies/{q(host)}/fed", {"pattern": "^fed", "definition": {"federation-upstream-set": "all"}}).status == 201
     page.open("federation")
-    form = page.unfold("Add or change an upstream")
+    form = page.unfold("Add an upstream")
     form.get_by_label("Virtual host").select_option(host)
     form.get_by_label("Name").fill(HOSTILE)
     form.get_by_label("URI").fill(managed.server.url(q(host)))
     form.get_by_label("Other settings").fill("exchange = amq.fanout")
-    form.get_by_role("button", name="Set upstream").click()
-    page.says("is set")
+    form.get_by_role("button", name="Add upstream").click()
+    page.says("was added")
     links, upstreams = (page.tab.get_by_role("table", name=caption) for caption in ("Links", "Upstreams"))
     expect(links.get_by_role("cell", name="running")).to_be_visible()
     expect(upstreams).to_contain_text(f"amqp://127.0.0.1:{managed.server.port}")
@@ -367,9 +367,9 @@ def test_a_shovel_is_made_and_taken_away(host, page, api):
     page.open("shovels")
     form = page.unfold("Add a shovel")
     form.get_by_label("Virtual host").select_option(host)
-    form.get_by_label("Name").nth(0).fill(HOSTILE)
-    form.get_by_label("Name").nth(1).fill("here")
-    form.get_by_label("Name").nth(2).fill("there")
+    form.get_by_label("Name").fill(HOSTILE)
+    form.get_by_label("Source", exact=True).fill("here")
+    form.get_by_label("Destination", exact=True).fill("there")
     form.get_by_role("button", name="Add shovel").click()
     page.says("was added")
     api.eventually(f"/queues/{q(host)}/there", lambda queue: queue.get("messages") == 1)
@@ -489,7 +489,7 @@ def test_users_permissions_and_policies(host, page, api, name):
     form.get_by_label("Virtual host").select_option(host)
     form.get_by_label("Write").fill("^$")
     form.get_by_role("button", name="Set permissions").click()
-    page.says("Set.")
+    page.says("are set")
     assert api.get(f"/permissions/{q(host)}/{q(name)}").json["write"] == "^$"
     assert Api(api.port, name, "a secret").get("/whoami").json["tags"] == ["monitoring"]
     # The tags alone: the password stays.
@@ -500,14 +500,14 @@ def test_users_permissions_and_policies(host, page, api, name):
     assert sorted(Api(api.port, name, "a secret").get("/whoami").json["tags"]) == ["management", "policymaker"]
 
     page.open("policies")
-    form = page.unfold("Add or change a policy")
+    form = page.unfold("Add a policy")
     form.get_by_label("Virtual host").select_option(host)
     form.get_by_label("Name").fill("all")
     form.get_by_label("Pattern").fill("^a")
     form.get_by_role("button", name="ha-mode", exact=True).click()
     form.get_by_role("button", name="max-length", exact=True).click()
     page.tab.keyboard.type("5")
-    form.get_by_role("button", name="Set policy").click()
+    form.get_by_role("button", name="Add policy").click()
     page.says("is set")
     assert api.get(f"/policies/{q(host)}/all").json["definition"] == {"ha-mode": "all", "max-length": 5}
     # Known keys find their way into JSON, too.
@@ -516,7 +516,7 @@ def test_users_permissions_and_policies(host, page, api, name):
     assert json.loads(form.get_by_label("Definition").input_value()) == {"max-length": 5, "overflow": "reject-publish"}
     # What is wrong is said, and nothing is done.
     form.get_by_label("Definition").fill("nonsense")
-    form.get_by_role("button", name="Set policy").click()
+    form.get_by_role("button", name="Add policy").click()
     page.says("key = value")
 
     page.open(f"users/{q(name)}")

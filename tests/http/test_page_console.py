@@ -180,7 +180,7 @@ def test_refresh_and_reload_keep_the_work_in_progress(page, vhost, name, channel
     assert tab.evaluate("scrollY") == 300
 
     page.open("federation")
-    form = page.unfold("Add or change an upstream")
+    form = page.unfold("Add an upstream")
     form.get_by_label("Name").fill("kept")
     form.get_by_label("URI").fill("amqp://user:secret@host")
     reload(page, "federation")

@@ -1,6 +1,9 @@
 // The HTTP API. The name and password are sent by this page only, with each request: there is no cookie that another
 // site could use. They are kept for as long as the tab is open.
 
+import { parseReply } from "./json.js";
+import { readable } from "./reasons.js";
+
 const KEY = "leveret-login";
 const SINCE = "leveret-login-time";
 /** A read gives up after this long without an answer, so that the next refresh can try a new connection. */
@@ -18,11 +21,20 @@ export function loggedIn() {
   return authorization !== null;
 }
 
-export function logIn(name, password) {
+function usePassword(name, password) {
   const bytes = new TextEncoder().encode(`${name}:${password}`);
   authorization = "Basic " + btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
   sessionStorage.setItem(KEY, authorization);
+}
+
+export function logIn(name, password) {
+  usePassword(name, password);
   sessionStorage.setItem(SINCE, String(Date.now()));
+}
+
+/** Continues the login after the user has changed its own password. */
+export function changePassword(name, password) {
+  if (authorization?.startsWith("Basic ")) usePassword(name, password);
 }
 
 /** Logs in with an OAuth 2 token, or replaces the token of the current login. */
@@ -58,12 +70,12 @@ export function view(...parts) {
 }
 
 function valueOf(text) {
-  try { return text ? JSON.parse(text) : null; } catch { return null; }
+  try { return text ? parseReply(text) : null; } catch { return null; }
 }
 
 /** The answer as it comes. */
-async function ask(method, where, body) {
-  const headers = { Accept: "application/json", "X-Leveret-Page": "1" };
+async function ask(method, where, body, condition) {
+  const headers = { ...condition, Accept: "application/json", "X-Leveret-Page": "1" };
   if (authorization) headers.Authorization = authorization;
   if (body !== undefined) headers["Content-Type"] = "application/json";
   const controller = new AbortController();
@@ -77,25 +89,55 @@ async function ask(method, where, body) {
     clearTimeout(timer);
     text = await response.text();
   } catch {
-    throw new ApiError(0, "The node cannot be reached.");
+    const onlyReads = method === "GET" || body?.dry_run || /\/messages\/(search|summary|export)$|\?dry_run=true$/.test(where);
+    throw new ApiError(0, onlyReads ? "The node cannot be reached." : "The node did not answer, so it is unknown whether the change was made.");
   }
   if (!response.ok) {
     const value = valueOf(text);
     const reason = value && (value.reason || value.error);
-    const words = typeof reason === "string" ? reason : reason ? JSON.stringify(reason) : response.statusText;
+    const words = reason ? readable(reason) : response.statusText;
     throw new ApiError(response.status, `${response.status}: ${words}`);
   }
-  return text;
+  return { text, tag: response.headers.get("ETag") };
 }
 
-const call = async (...what) => valueOf(await ask(...what));
+const call = async (...what) => valueOf((await ask(...what)).text);
 
 /** A file, which need not be JSON. */
-export const text = (where) => ask("GET", where);
+export const text = async (where) => (await ask("GET", where)).text;
 export const get = (where) => call("GET", where);
 export const put = (where, body = {}) => call("PUT", where, body);
 export const post = (where, body = {}) => call("POST", where, body);
 export const del = (where, body) => call("DELETE", where, body);
+
+/** What `read` returns for an object that does not exist. */
+export const ABSENT = { object: null, condition: { "If-None-Match": "*" } };
+
+/** Reads an object, with the condition under which a change of it undoes no other change. */
+export async function read(where) {
+  try {
+    const { text, tag } = await ask("GET", where);
+    const object = valueOf(text);
+    if (tag) return { object, condition: { "If-Match": tag } };
+    // Limits are an empty list while none is set.
+    return object.length === 0 ? ABSENT : { object, condition: {} };
+  } catch (error) {
+    if (error.status === 404) return ABSENT;
+    throw error;
+  }
+}
+
+function callIf(method, where, body, condition, unmet = "Somebody has changed this meanwhile. Nothing was changed. Check it, and try again.") {
+  return call(method, where, body, condition).catch((error) => {
+    throw error.status === 412 ? new ApiError(412, unmet) : error;
+  });
+}
+
+export const putIf = (where, body, condition) => callIf("PUT", where, body, condition);
+export const delIf = (where, condition) => callIf("DELETE", where, undefined, condition);
+
+/** Creates an object, and never replaces one. `what` names it at the start of a sentence. */
+export const create = (where, body, what) => callIf("PUT", where, body, ABSENT.condition, `${what} exists already. Nothing was changed.`);
 
 /** For `catch`: turns the node's refusal into `{error}`. If the node did not answer, the refresh still fails. */
 export function refusal(error) {

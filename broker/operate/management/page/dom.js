@@ -53,13 +53,18 @@ export function svg(tag, attributes, ...children) {
 
 let fading;
 
+/** A result that is not what the user wanted, for `say`. */
+export const warning = (text) => ({ warning: text });
+
 /** Says something in the corner, and to screen readers. */
 export function say(text, bad = false) {
+  if (text.warning) return say(text.warning, true);
   const status = document.getElementById("status");
   status.className = bad ? "bad" : "";
   status.textContent = text;
   clearTimeout(fading);
   fading = setTimeout(() => { status.textContent = ""; }, bad ? 12000 : 5000);
+  return undefined;
 }
 
 /** Gives the browser a file to keep. */
@@ -73,7 +78,7 @@ export function offer(name, text, type) {
 export function sure(question, verb) {
   return new Promise((resolve) => {
     const close = (answer) => { dialog.close(); dialog.remove(); resolve(answer); };
-    const dialog = h("dialog", { "aria-labelledby": "question" },
+    const dialog = h("dialog.question", { "aria-labelledby": "question" },
       h("div", { id: "question" }, question),
       h(".bar", {},
         h("button.danger", { type: "button", onclick: () => close(true) }, verb),
@@ -82,6 +87,11 @@ export function sure(question, verb) {
     document.body.append(dialog);
     dialog.showModal();
   });
+}
+
+/** Cancels the open questions, which belong to a view that the user has left. */
+export function cancelQuestions() {
+  for (const dialog of document.querySelectorAll("dialog.question")) dialog.dispatchEvent(new Event("cancel"));
 }
 
 /** Runs what may fail, and says how it went. */

@@ -7,6 +7,7 @@ import { viewPath } from "./address.js";
  * @typedef {object} Drafts
  * @property {string} path The view.
  * @property {Record<string, string | boolean>} fields
+ * @property {Record<string, string | undefined>} bases The texts from which the user's changes started.
  * @property {Record<string, boolean>} unfolded
  * @property {Record<string, unknown>} state
  * @property {string | null} focus
@@ -36,11 +37,12 @@ const detailsKey = (details) => details.dataset.key ?? details.querySelector("su
 /** @returns {Drafts} */
 export function collect() {
   const typed = fields().filter((field) =>
-    field.form && edited.has(field) && !["password", "file"].includes(field.type) && !URI_WITH_SECRET.test(field.value));
+    field.form && edited.has(field) && !["password", "file"].includes(field.type) && !URI_WITH_SECRET.test(`${field.value}\n${field.dataset.base}`));
   const focused = fields().find((field) => field === document.activeElement);
   return {
     path: viewPath(),
     fields: Object.fromEntries(typed.map((field) => [fieldKey(field), field.type === "checkbox" ? field.checked : field.value])),
+    bases: Object.fromEntries(typed.map((field) => [fieldKey(field), field.dataset.base])),
     unfolded: Object.fromEntries([...main.querySelectorAll("details")].map((details) => [detailsKey(details), details.open])),
     state,
     focus: focused ? fieldKey(focused) : null,
@@ -86,6 +88,8 @@ function restore(drafts) {
     if (value === undefined || edited.has(field)) continue;
     if (typeof value === "boolean") field.checked = value;
     else field.value = value;
+    const base = drafts.bases?.[fieldKey(field)];
+    if (base !== undefined) field.dataset.base = base;
     for (const type of ["input", "change"]) field.dispatchEvent(new Event(type, { bubbles: true }));
   }
 }

@@ -2,11 +2,12 @@
 
 import { h, attempt } from "./dom.js";
 import { options } from "./address.js";
+import { numberOf, parseTable } from "./json.js";
 
 let made = 0;
 
 /**
- * fields: {name, label, type?: text|number|password|select|checkbox|textarea|json, options?, value?, required?, hint?, wide?}
+ * fields: {name, label, type?: text|number|password|select|checkbox|textarea|json, options?, value?, required?, hint?, wide?, hasOnlyTexts?}
  * A `json` field is read as JSON, or as lines of `key = value`; `known` are buttons below it that add a key: `[[title, {key: value}], …]`.
  * `others` are further buttons, `[[verb, submit], …]`; `extra` follows the buttons, and `footer` their line.
  */
@@ -43,7 +44,7 @@ export function form({ title, fields, verb, submit, open = false, danger = false
     button.disabled = true;
     await attempt(async () => {
       const values = {};
-      for (const [name, { input, field }] of inputs) values[name] = read(input, field);
+      for (const [name, { input, field }] of inputs) values[name] = readField(field, textOf(input));
       const said = await run(values, event.target);
       return said;
     }, (said) => said ?? "Done.");
@@ -70,37 +71,43 @@ export function searchField(id, label, changed) {
 function helpers(input, field) {
   const add = (key, value) => attempt(() => {
     const text = input.value.trimEnd();
+    const table = readField(field, text);
+    if (key in table) return input.focus();
     input.value = text.startsWith("{")
-      ? JSON.stringify({ ...jsonOf(text, field.label), [key]: value }, null, 2)
+      ? JSON.stringify({ ...table, ...parseTable(`${key} = ${value}`) }, null, 2)
       : `${text}${text && "\n"}${key} = ${value}`;
     input.dispatchEvent(new Event("input", { bubbles: true }));
-    input.focus();
+    return input.focus();
   });
   return h("dl.known", {}, field.known.map(([title, keys]) => [h("dt", {}, title), h("dd", {}, Object.entries(keys).map(([key, value]) =>
     h("button", { type: "button", onclick: () => add(key, value) }, key)))]));
 }
 
-function read(input, field) {
-  if (field.type === "checkbox") return input.checked;
-  if (field.type === "number") return input.value === "" ? undefined : Number(input.value);
-  if (field.type === "json") return jsonOf(input.value, field.label);
-  return input.value;
+/** What an input shows, as a text. */
+export const textOf = (input) => input.type === "checkbox" ? String(input.checked) : input.value;
+
+export function setText(input, text) {
+  if (textOf(input) === text) return;
+  // A stored value may be none of those that the page offers.
+  if (input.options && ![...input.options].some((option) => option.value === text)) input.append(h("option", { value: text }, text));
+  if (input.type === "checkbox") input.checked = text === "true";
+  else input.value = text;
 }
 
-/** An object: JSON, or lines of `key = value`, where values that are JSON count as such. */
-export function jsonOf(text, label) {
-  const trimmed = text.trim();
-  if (!trimmed) return {};
-  if (trimmed.startsWith("{")) {
-    try { return JSON.parse(trimmed); } catch (error) { throw new Error(`${label}: ${error.message}`); }
+/** The text with which a field shows a value. */
+export function textOfValue(field, value) {
+  if (field.type === "json") return Object.keys(value ?? {}).length ? JSON.stringify(value, null, 2) : "";
+  return String(value ?? "").replace(/[\r\n]/g, "");
+}
+
+/** The value of a field that has this text. */
+export function readField(field, text) {
+  if (field.type === "checkbox") return text === "true";
+  if (field.type === "number") return text === "" ? undefined : numberOf(text);
+  if (field.type !== "json") return text;
+  try {
+    return parseTable(text, field.hasOnlyTexts);
+  } catch (cause) {
+    throw new Error(`${field.label}: ${cause.message}`, { cause });
   }
-  const out = {};
-  for (const line of trimmed.split("\n")) {
-    if (!line.trim()) continue;
-    const at = line.search(/[=:]/);
-    if (at < 1) throw new Error(`${label}: "${line.trim()}" is not of the form "key = value"`);
-    const key = line.slice(0, at).trim(), value = line.slice(at + 1).trim();
-    try { out[key] = JSON.parse(value); } catch { out[key] = value; }
-  }
-  return out;
 }

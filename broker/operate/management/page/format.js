@@ -1,9 +1,11 @@
 // Numbers for people.
 
+import { ExactNumber } from "./json.js";
+
 const whole = new Intl.NumberFormat("en");
 
 export function count(value) {
-  return value === undefined || value === null ? "" : whole.format(value);
+  return value === undefined || value === null ? "" : whole.format(value instanceof ExactNumber ? value.source : value);
 }
 
 export function counted(value, noun) {
@@ -13,6 +15,10 @@ export function counted(value, noun) {
 /** A count that the broker may be unable to give. */
 export function countOrUnknown(value) {
   return count(value) || "unknown";
+}
+
+export function countedOrUnknown(value, noun) {
+  return value === undefined || Number.isNaN(value) ? `an unknown number of ${noun}s` : counted(value, noun);
 }
 
 /** Says why the message counts of the overview or of a virtual host are not current; empty if they are. */
@@ -60,6 +66,14 @@ export function rateOf(stats, name) {
 /** Arguments of a queue, an exchange or a policy, in one line. */
 export function oneLine(value) {
   return Object.entries(value || {}).map(([key, v]) => `${key}: ${typeof v === "string" ? v : JSON.stringify(v)}`).join(", ");
+}
+
+const folded = (text) => text.normalize("NFKD").replace(/\p{M}/gu, "").toLowerCase();
+
+/** Whether a text has all words of a search, whatever their case and accents. The API's `words` does the same. */
+export function hasWords(text, search) {
+  const within = folded(text);
+  return folded(search).split(/\s+/).every((word) => within.includes(word));
 }
 
 /** One limit of a virtual host or a user. `max-bytes` also shows the usage. */

@@ -66,6 +66,9 @@ export function learnNodes(nodes) {
   }));
 }
 
+/** Whether the node that serves this page cannot reach a majority. */
+export const isCutOff = () => isWatching && isInMinority;
+
 function problem() {
   if (failure?.status === 404) return "This object does not exist.";
   if (failure && failure.status !== 0) return failure.message.replace(/\.?$/, ".");
@@ -75,15 +78,14 @@ function problem() {
 function draw() {
   const text = isWatching ? problem() : "";
   for (const id of ["main", "alarms"]) byId(id).toggleAttribute("data-stale", text !== "");
-  const isCutOff = isWatching && isInMinority;
-  byId("outdated").hidden = !text && !isCutOff;
-  tell(cause, text || (isCutOff ? `${ownName} cannot reach a majority, so the other nodes may know more.` : ""));
+  byId("outdated").hidden = !text && !isCutOff();
+  tell(cause, text || (isCutOff() ? `${ownName} cannot reach a majority, so the other nodes may know more.` : ""));
   const time = updatedAt === null ? "" : new Date(updatedAt).toLocaleTimeString();
   tell(age, text && updatedAt !== null ? `The data below is ${duration(Date.now() - updatedAt)} old, from ${time}.` : "");
   tell(byId("updated"), time && `Updated ${time}`);
   // Another node would refuse the request too.
   const isRefusal = String(failure?.status).startsWith("4");
-  fill(links, (text || isCutOff) && !isRefusal && pages.size > 0 &&
+  fill(links, (text || isCutOff()) && !isRefusal && pages.size > 0 &&
     ["Open this view on", [...pages].map(([name, page]) => h("a", { href: page + location.hash }, name))]);
 }
 

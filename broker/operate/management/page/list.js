@@ -3,7 +3,7 @@
 import { h, fill, tell } from "./dom.js";
 import { options } from "./address.js";
 import { viewState } from "./drafts.js";
-import { count } from "./format.js";
+import { count, hasWords } from "./format.js";
 import { plainTable } from "./table.js";
 
 export const PAGE_SIZE = 25;
@@ -33,8 +33,10 @@ export function localTable(caption, columns) {
 
   /** @param {number} wanted */
   function draw(wanted) {
-    const text = filter.value.toLowerCase();
-    const matches = items.filter((item) => !text || JSON.stringify(item).toLowerCase().includes(text));
+    const text = filter.value.trim();
+    /** @param {T} item */
+    const shownText = (item) => h("div", {}, columns.map((column) => [column.cell(item), " "])).textContent;
+    const matches = items.filter((item) => !text || hasWords(shownText(item), text));
     const pages = Math.max(1, Math.ceil(matches.length / PAGE_SIZE));
     page = Math.min(wanted, pages);
     bar.hidden = !text && pages === 1;
@@ -61,13 +63,14 @@ export function localTable(caption, columns) {
 let selections = 0;
 
 /**
- * A column of checkboxes. Only visible rows stay selected, so an action never reaches a hidden one.
+ * A column of checkboxes.
  * @template T
  * @param {(item: T) => string} keyOf
  * @param {(item: T) => string} nameOf
- * @param {(selected: T[]) => void} changed
+ * @param {(selected: T[], keys: string[]) => void} changed Gets the visible selected rows, and the keys of all.
+ * @param {boolean} [keepsHidden] Rows stay selected on other pages. Otherwise an action never reaches a hidden one.
  */
-export function selection(keyOf, nameOf, changed) {
+export function selection(keyOf, nameOf, changed, keepsHidden = false) {
   const id = ++selections;
   const state = viewState();
   /** @type {Map<string, T>} */
@@ -76,10 +79,11 @@ export function selection(keyOf, nameOf, changed) {
   const selected = () => [...rows].filter(([key]) => chosen.has(key)).map(([, item]) => item);
 
   function tick() {
+    const visible = selected().length;
     for (const box of /** @type {NodeListOf<HTMLInputElement>} */ (document.querySelectorAll(`[data-selection="${id}"]`))) {
       const key = box.dataset.row;
-      box.checked = key === undefined ? chosen.size > 0 && chosen.size === rows.size : chosen.has(key);
-      box.indeterminate = key === undefined && chosen.size > 0 && !box.checked;
+      box.checked = key === undefined ? visible > 0 && visible === rows.size : chosen.has(key);
+      box.indeterminate = key === undefined && visible > 0 && !box.checked;
     }
   }
 
@@ -89,20 +93,20 @@ export function selection(keyOf, nameOf, changed) {
     chosen = new Set(keys);
     // The caller may be about to draw the boxes.
     queueMicrotask(tick);
-    changed(selected());
+    changed(selected(), keys);
   }
 
   /** @type {(label: string, key?: string) => HTMLElement} Without a key, the box is for all rows. */
   const box = (label, key) => h("input", {
     type: "checkbox", "aria-label": label, "data-selection": id, "data-row": key, "data-key": `select-${key ?? "all"}`,
     onchange: (/** @type {{target: HTMLInputElement}} */ { target }) =>
-      choose([...rows.keys()].filter((row) => key === undefined || row === key ? target.checked : chosen.has(row))),
+      choose([...new Set([...chosen, ...rows.keys()])].filter((row) => (key === undefined ? rows.has(row) : row === key) ? target.checked : chosen.has(row))),
   });
 
   /** @param {T[]} items The rows that are about to be drawn. */
   function show(items) {
     rows = new Map(items.map((item) => [keyOf(item), item]));
-    choose([...chosen].filter((key) => rows.has(key)));
+    choose([...chosen].filter((key) => keepsHidden || rows.has(key)));
   }
 
   /** @type {Column<T>} */
@@ -111,5 +115,5 @@ export function selection(keyOf, nameOf, changed) {
     class: "pick",
     cell: (item) => box(`Select ${nameOf(item)}`, keyOf(item)),
   };
-  return { column, show, selected, clear: () => choose([]) };
+  return { column, show, selected, keys: () => [...chosen], clear: () => choose([]) };
 }

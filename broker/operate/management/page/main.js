@@ -1,6 +1,6 @@
 // Login, navigation, and what is asked again every five seconds.
 
-import { h, fill, say, tell } from "./dom.js";
+import { h, cancelQuestions, fill, say, tell } from "./dom.js";
 import { options, viewPath, words } from "./address.js";
 import * as api from "./api.js";
 import * as drafts from "./drafts.js";
@@ -20,6 +20,8 @@ export const session = { user: null, node: "", vhost: "", vhosts: [] };
 let shown = null;
 let visits = 0;
 let timer;
+/** The user whose session has ended in this tab. */
+let lastUser;
 
 /** The list of a kind of object, in the chosen virtual host. */
 export function inVhost(kind) {
@@ -40,8 +42,12 @@ async function show(carried = null) {
   clearTimeout(timer);
   const visit = ++visits;
   shown = null;
+  cancelQuestions();
   if (!api.loggedIn()) return login();
   if (!session.user && !(await begin())) return undefined;
+  // An address such as `#/queues/%2F` names only a virtual host.
+  const [kind, ...path] = words();
+  if (path.length === 1 && choosePage(kind)?.one?.length === 2) history.replaceState(history.state, "", `${api.view(kind)}?${new URLSearchParams({ vhost: path[0] })}`);
   session.vhost = options().get("vhost") ?? session.vhost;
   await Promise.race([seeVhosts(), sleep(freshness.isUnreachable() ? 0 : VHOSTS_TIMEOUT_MS)]);
   if (visit !== visits) return undefined;
@@ -111,7 +117,26 @@ export function administers() {
   return session.user.tags.includes("administrator");
 }
 
+/** Whether the user may set policies, shovels and upstreams. */
+export const makesPolicies = () => administers() || session.user.tags.includes("policymaker");
+
+export const isOwnUser = (name) => name === session.user.name;
+
+/** Starts again at the overview, after a change of the user's own tags. */
+export function reenter() {
+  forgetView();
+  session.user = null;
+  show();
+}
+
+function forgetView() {
+  history.replaceState(null, "", location.pathname);
+  session.vhost = "";
+  document.getElementById("find").value = "";
+}
+
 function login(message) {
+  cancelQuestions();
   for (const id of ["top", "nav"]) document.getElementById(id).hidden = true;
   freshness.stop();
   alarms.textContent = "";
@@ -122,7 +147,9 @@ function login(message) {
   const enter = async (event) => {
     event.preventDefault();
     api.logIn(name.value, password.value);
-    if (await begin(problem)) show();
+    if (!await begin(problem)) return;
+    if (lastUser !== undefined && !isOwnUser(lastUser)) forgetView();
+    show();
   };
   document.title = "Log in – Leveret";
   main.replaceChildren(h("section.login", {}, h("h1", {}, "Log in to Leveret"),
@@ -139,6 +166,7 @@ function leave(message) {
   api.logOut();
   drafts.takeStored();
   visits += 1;
+  lastUser = session.user?.name;
   session.user = null;
   login(message);
 }
@@ -154,9 +182,11 @@ async function begin(problem) {
     const user = await api.get("whoami");
     user.tags = Array.isArray(user.tags) ? user.tags : String(user.tags || "").split(",");
     const named = await api.get("cluster-name").catch(() => ({ name: "" }));
-    document.getElementById("cluster-name").textContent = named.name;
     const about = await api.get("overview?columns=product_version,node");
     document.getElementById("version").textContent = about.product_version;
+    // A cluster without a name of its own has that of its first node.
+    const names = named.name && !named.name.includes("@") ? `${about.node} in ${named.name}` : about.node;
+    Object.assign(document.getElementById("node-name"), { textContent: names, title: `Node ${about.node}, cluster ${named.name}` });
     session.user = user;
     session.node = about.node;
   } catch (error) {
@@ -204,7 +234,13 @@ document.querySelector(".skip").addEventListener("click", (event) => {
   event.preventDefault();
   main.focus();
 });
-document.getElementById("logout").addEventListener("click", () => { sso.signOut(); leave(); });
+document.getElementById("logout").addEventListener("click", () => {
+  forgetView();
+  say("");
+  sso.signOut();
+  leave();
+  lastUser = undefined;
+});
 document.getElementById("theme").addEventListener("click", () => {
   const dark = document.documentElement.dataset.theme
     ? document.documentElement.dataset.theme === "dark"

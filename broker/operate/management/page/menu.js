@@ -1,7 +1,7 @@
 // The menu: which views there are, in which groups, and who sees them.
 
 import { h, fill } from "./dom.js";
-import { users, user, vhosts, vhost } from "./views/admin.js";
+import { vhosts, vhost } from "./views/admin.js";
 import { calls } from "./views/calls.js";
 import { cluster, node } from "./views/cluster.js";
 import { connections, connection, channels, channel } from "./views/connections.js";
@@ -18,6 +18,7 @@ import { policies } from "./views/policies.js";
 import { queues, queue } from "./views/queues.js";
 import { shovels } from "./views/shovels.js";
 import { tracing } from "./views/tracing.js";
+import { users, user } from "./views/users.js";
 
 /**
  * @typedef {object} Page
@@ -25,21 +26,21 @@ import { tracing } from "./views/tracing.js";
  * @property {string} title
  * @property {Function} list Builds the view whose address has no further word.
  * @property {Function} [one] Builds the view of one object.
- * @property {"monitoring" | "administrator"} [tag] Other users would find only refusals there.
+ * @property {string[]} [tags] Users without one of these would find only refusals there. An administrator needs none.
  */
 
 /** @type {Record<string, Page[]>} */
 const GROUPS = {
   Status: [
     { name: "", title: "Overview", list: overview },
-    { name: "cluster", title: "Cluster", list: cluster, one: node, tag: "monitoring" },
+    { name: "cluster", title: "Cluster", list: cluster, one: node, tags: ["monitoring"] },
   ],
   Messaging: [
     { name: "queues", title: "Queues", list: queues, one: queue },
     { name: "exchanges", title: "Exchanges", list: exchanges, one: exchange },
     { name: "policies", title: "Policies", list: policies, one: policies },
-    { name: "shovels", title: "Shovels", list: shovels, tag: "monitoring" },
-    { name: "federation", title: "Federation", list: federation, tag: "monitoring" },
+    { name: "shovels", title: "Shovels", list: shovels, tags: ["monitoring", "policymaker"] },
+    { name: "federation", title: "Federation", list: federation, tags: ["monitoring", "policymaker"] },
   ],
   Clients: [
     { name: "connections", title: "Connections", list: connections, one: connection },
@@ -47,16 +48,16 @@ const GROUPS = {
     { name: "consumers", title: "Consumers", list: consumers },
   ],
   Diagnosis: [
-    { name: "calls", title: "Calls", list: calls, tag: "monitoring" },
-    { name: "logs", title: "Logs", list: log, one: log, tag: "administrator" },
-    { name: "events", title: "Events", list: events, tag: "administrator" },
-    { name: "tracing", title: "Tracing", list: tracing, tag: "administrator" },
+    { name: "calls", title: "Calls", list: calls, tags: ["monitoring"] },
+    { name: "logs", title: "Logs", list: log, one: log, tags: ["administrator"] },
+    { name: "events", title: "Events", list: events, tags: ["administrator"] },
+    { name: "tracing", title: "Tracing", list: tracing, tags: ["administrator"] },
   ],
   Admin: [
-    { name: "users", title: "Users", list: users, one: user, tag: "administrator" },
+    { name: "users", title: "Users", list: users, one: user, tags: ["administrator"] },
     { name: "vhosts", title: "Virtual hosts", list: vhosts, one: vhost },
-    { name: "limits", title: "Limits", list: limits, tag: "administrator" },
-    { name: "definitions", title: "Definitions", list: definitions, tag: "administrator" },
+    { name: "limits", title: "Limits", list: limits, tags: ["administrator"] },
+    { name: "definitions", title: "Definitions", list: definitions, tags: ["administrator"] },
   ],
 };
 /** @type {Page} */
@@ -79,7 +80,7 @@ nav.onclick = (/** @type {Event} */ event) => { if (event.target instanceof HTML
 /** @param {string[]} tags The user's tags. */
 export function drawMenu(tags) {
   fill(nav, Object.entries(GROUPS).map(([title, pages]) => {
-    const allowed = pages.filter(({ tag }) => !tag || tags.includes(tag) || tags.includes("administrator"));
+    const allowed = pages.filter((page) => !page.tags || page.tags.some((tag) => tags.includes(tag)) || tags.includes("administrator"));
     return allowed.length > 0 && h("div", { role: "group", "aria-labelledby": `group-${title}` },
       h("span", { id: `group-${title}` }, title),
       allowed.map((page) => h("a", { href: `#/${page.name}`, "data-page": page.name }, page.title)));

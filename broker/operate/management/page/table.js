@@ -44,8 +44,16 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
     named && filter,
     named && regex && h(".field.inline", {}, pattern, h("label", { for: `regex-${key}` }, "Regular expression")),
     pager, tools);
-  const element = h("section", {}, bar,
-    h(".scroll", {}, h("table.stacked", {}, text, h("thead", {}, head), body)));
+  const box = h(".scroll", {}, h("table.stacked", {}, text, h("thead", {}, head), body));
+  const element = h("section", {}, bar, box);
+
+  /** Names stay on one line, unless the table would scroll sideways then. */
+  function fit() {
+    const position = scrollY;
+    box.classList.remove("tight");
+    box.classList.toggle("tight", box.scrollWidth > box.clientWidth);
+    if (scrollY !== position) scrollTo(scrollX, position);
+  }
 
   function headings() {
     columns = given.filter((column) => column && !column.hidden);
@@ -62,9 +70,11 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
   async function refresh() {
     const mine = ++asked;
     const parameters = new URLSearchParams({ ...query, page: state.page, page_size: pageSize });
-    if (state.name) {
+    if (state.name && state.use_regex) {
       parameters.set("name", state.name);
-      parameters.set("use_regex", state.use_regex);
+      parameters.set("use_regex", true);
+    } else if (state.name) {
+      parameters.set("words", state.name);
     }
     if (state.sort) {
       parameters.set("sort", state.sort);
@@ -77,7 +87,8 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
     } catch (error) {
       // The last page went away, or the pattern is half written.
       if (error.status === 400 && state.page > 1) { choose({ page: 1 }); return refresh(); }
-      if (error.status === 400) { tell(where_, ""); onItems?.([]); fill(text, h("span.bad", { role: "alert" }, error.message)); fill(body); return undefined; }
+      const reason = state.use_regex && error.message.includes("Pagination") ? `“${state.name}” is not a valid regular expression.` : error.message;
+      if (error.status === 400) { tell(where_, ""); onItems?.([]); fill(text, h("span.bad", { role: "alert" }, reason)); fill(body); return undefined; }
       throw error;
     }
     // Somebody typed on meanwhile.
@@ -92,6 +103,7 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
     onItems?.(answer.items);
     const rows = answer.items.map((item) => h("tr", {}, columns.map((column) => cell(column, item))));
     fill(body, rows.length ? rows : h("tr", {}, h("td.quiet", { colspan: columns.length }, "None.")));
+    fit();
     return answer;
   }
   return { element, refresh };
@@ -107,12 +119,13 @@ function cell(column, item) {
 /**
  * A table of what is there already.
  * @param {(item: any) => unknown} [below] Returns a further row that follows an item's own.
+ * @param {unknown} [empty] The text of a table without items.
  */
-export function plainTable(caption, columns, items, below) {
+export function plainTable(caption, columns, items, below, empty = "None.") {
   return h(".scroll", { "data-key": columns.map((c) => c.name).join() }, h(columns.length > 3 || columns.some((c) => c.class === "wrap") ? "table.stacked" : "table", {},
     caption && h("caption", {}, caption),
     h("thead", {}, h("tr", {}, columns.map((c) => h(c.number ? "th.number" : "th", { scope: "col" }, c.name)))),
     h("tbody", {}, items.length
       ? items.map((item) => [h("tr", {}, columns.map((c) => cell(c, item))), below?.(item)])
-      : h("tr", {}, h("td.quiet", { colspan: columns.length }, "None.")))));
+      : h("tr", {}, h("td.quiet", { colspan: columns.length }, empty)))));
 }

@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { options, slug } from "./address.js";
 
-/** @typedef {{element: HTMLElement, refresh?: () => unknown}} Panel */
+/** @typedef {{element: HTMLElement, refresh?: () => unknown, invalidate?: () => void}} Panel */
 
 /**
  * Only the visible panel is refreshed.
@@ -30,6 +30,7 @@ export function tabs(panels, changed) {
   function choose(at) {
     chosen = (at + titles.length) % titles.length;
     address.set({ tab: chosen > 0 && slug(titles[chosen]) });
+    panels[titles[chosen]].invalidate?.();
     // The panel was not refreshed while it was hidden, so it is dimmed until it is.
     if (panels[titles[chosen]].refresh) bodies[chosen].ariaBusy = "true";
     draw();

@@ -2,12 +2,14 @@
 // Each starts as a dry run, whose result the user confirms.
 
 import { h, attempt, fill, sure, tell } from "../dom.js";
+import { question, someOf } from "../action.js";
 import { del, get, path, post } from "../api.js";
 import { count, counted, when } from "../format.js";
 import { refresh as again } from "../main.js";
 import { progress, sleep } from "../progress.js";
+import { readable } from "../reasons.js";
 import { plainTable } from "../table.js";
-import { exportMessages, importMessages } from "./files.js";
+import { checkDrops, DROPS_DONE, DROPS_HARM, exportMessages, importMessages } from "./files.js";
 
 /** @typedef {import("../progress.js").Task} Task */
 /**
@@ -27,6 +29,7 @@ import { exportMessages, importMessages } from "./files.js";
  */
 
 const POLL_MS = 300;
+const CANCEL_ATTEMPTS_MAX = 20;
 const HISTORY_MAX = 10;
 /** @type {Record<string, {title: string, verb: string, past: string}>} */
 const JOBS = {
@@ -44,38 +47,64 @@ const outcome = (job) => `${JOBS[job.action]?.past ?? job.action} ${count(job.do
 /** @type {(jobs: string, request: object, task: Task) => Promise<Job>} */
 async function follow(jobs, request, task) {
   let job = await post(jobs, request);
+  let failure = "";
+  let failedCancels = 0;
   // After Cancel, only the job's end gives the final count.
   while (isActive(job) && (task.isCancelled() || !task.mustStop())) {
-    if (job.state === "checking") task.report(`Checked ${count(job.scanned)} of ${counted(job.total, "message")}…`, job.scanned, job.total);
-    else task.report(`${outcome(job)}…`, job.done, job.matched);
+    if (job.state === "checking") task.report(`Checked ${count(job.scanned)} of ${counted(job.total, "message")}…${failure}`, job.scanned, job.total);
+    else task.report(`${outcome(job)}…${failure}`, job.done, job.matched);
     await sleep(POLL_MS);
-    job = await (task.isCancelled() ? del : get)(`${jobs}/${path(job.id)}`);
+    try {
+      job = await (task.isCancelled() ? del : get)(`${jobs}/${path(job.id)}`);
+      failure = "";
+    } catch (error) {
+      const { status, message } = /** @type {{status: number, message: string}} */ (error);
+      // The job does not depend on this page's connection.
+      if (task.isCancelled() && ++failedCancels > CANCEL_ATTEMPTS_MAX) throw new Error("The node does not answer, so the job may still run.", { cause: error });
+      if (status !== 0 && status < 500) throw new Error(`The job may still run. ${message}`, { cause: error });
+      failure = " The node does not answer now; the job continues.";
+    }
   }
-  if (job.state === "failed") throw new Error(`${job.dry_run ? "Nothing was changed" : outcome(job)}: ${job.error}`);
+  if (job.state === "failed") throw new Error(`${job.dry_run ? "Nothing was changed" : outcome(job)}: ${readable(job.error).replace(/ Nothing was changed$/, "")}`);
   return job;
 }
 
-/** @type {(jobs: string, request: {action: string, destination?: object, dry_run: boolean}, task: Task, changed: () => void) => Promise<string>} */
-async function runJob(jobs, request, task, changed) {
-  const plan = await follow(jobs, { ...request, rate: undefined, dry_run: true }, task);
+/** @typedef {{action: string, filter: Record<string, any>, limit?: number, destination?: object, dry_run: boolean, allow_drops?: boolean}} Request */
+
+/** @type {(request: Request, matched: number) => string} Says which messages a job takes. */
+function scopeOf({ filter, limit }, matched) {
+  if (filter.ids) return `These are the selected messages ${someOf(filter.ids)}.`;
+  const all = Object.keys(filter).length ? "matches of the search" : "messages that wait in the queue";
+  return matched === limit ? `These are the oldest ${all}.` : `No message is selected, so these are all ${all}.`;
+}
+
+/** @type {(jobs: string, queue: string, request: Request, task: Task, changed: () => void) => Promise<string>} */
+async function runJob(jobs, queue, request, task, changed) {
+  const { result: plan, drops } = await checkDrops(request.allow_drops, (allow_drops) => follow(jobs, { ...request, allow_drops, rate: undefined, dry_run: true }, task));
+  const checkedAt = performance.now();
   if (task.mustStop() || plan.state !== "done") return "Cancelled. Nothing was changed.";
   if (plan.matched === 0) return "No message matches.";
   const title = `${JOBS[request.action].verb} ${counted(plan.matched, "message")}`;
   const targets = Object.entries(plan.destinations ?? {}).map(([name, messages]) => `${count(messages)} to ${name}`);
-  if (request.dry_run) return `Dry run: this would ${title.toLowerCase()}${targets.length ? ": " : ""}${targets.join(", ")}.`;
-  const effect = request.action === "delete" ? "This cannot be undone." : h("pre", {}, targets.join("\n"));
-  if (!await sure([`${title}? `, effect], title)) return "Cancelled. Nothing was changed.";
-  // More messages may match by now than the user has confirmed.
-  const job = await follow(jobs, { ...request, limit: plan.matched }, task).finally(changed);
-  return `${job.state === "cancelled" ? "Cancelled. " : ""}${outcome(job)}.`;
+  if (request.dry_run) return `Dry run: this would ${title.toLowerCase()}${targets.length ? ": " : ""}${targets.join(", ")}.${drops ? ` ${DROPS_HARM}` : ""}`;
+  const isDelete = request.action === "delete";
+  const harms = [drops && h("b.bad", {}, DROPS_HARM), scopeOf(request, plan.matched), isDelete && "This cannot be undone."];
+  if (!await sure(question(`${title} from ${queue}?`, harms, !isDelete && h("pre", {}, targets.join("\n"))), title)) return "Cancelled. Nothing was changed.";
+  // Messages that have arrived since the check are not those that the user has confirmed.
+  const waited = Math.floor(performance.now() - checkedAt);
+  const filter = isDelete && !request.filter.ids ? { ...request.filter, older_than_ms: Math.max(waited, request.filter.older_than_ms ?? 0) } : request.filter;
+  const job = await follow(jobs, { ...request, filter, limit: plan.matched, allow_drops: drops || undefined }, task).finally(changed);
+  const gone = job.matched < plan.matched ? ` The other ${count(plan.matched - job.matched)} no longer matched.` : "";
+  return `${job.state === "cancelled" ? "Cancelled. " : ""}${outcome(job)}.${gone}${drops ? ` ${DROPS_DONE}` : ""}`;
 }
 
 /**
  * @param {string} where The queue's path in the API.
+ * @param {string} queue Names the queue in a question.
  * @param {() => object} target Returns the filter of the messages to act on.
  * @param {() => void} changed Called when the queue's messages may have changed.
  */
-export function actionsPanel(where, target, changed) {
+export function actionsPanel(where, queue, target, changed) {
   const jobs = `${where}/messages/jobs`;
   /** @type {(options: string[][]) => HTMLSelectElement} */
   const select = (options) => h("select", { onchange: adapt }, options.map(([value, title]) => h("option", { value }, title)));
@@ -118,11 +147,11 @@ export function actionsPanel(where, target, changed) {
     const warn = (/** @type {Event} */ leaving) => leaving.preventDefault();
     if (["import", "export"].includes(action.value)) addEventListener("beforeunload", warn);
     await status.run(async (task) => {
-      if (action.value === "import") return importMessages(where, file.files[0], options, task).finally(changed);
+      if (action.value === "import") return importMessages(where, queue, file.files[0], options, task).finally(changed);
       const request = { ...options, filter: target(), limit: Number(limit.value) || undefined };
       if (action.value === "export") return exportMessages(where, request, task);
       const to = kind.value === "queue" ? { queue: name.value } : { exchange: name.value, routing_key: key.value || undefined };
-      return runJob(jobs, { ...request, action: action.value, destination: hasDestination() ? to : undefined }, task, changed);
+      return runJob(jobs, queue, { ...request, action: action.value, destination: hasDestination() ? to : undefined }, task, changed);
     });
     removeEventListener("beforeunload", warn);
     dryRun.disabled = start.disabled = false;
@@ -134,9 +163,9 @@ export function actionsPanel(where, target, changed) {
     { name: "Started", cell: (job) => when(job.started_at) },
     { name: "User", cell: (job) => job.user },
     { name: "Progress", cell: outcome },
-    { name: "State", cell: (job) => job.error ? h("span.bad", {}, `${job.state}: ${job.error}`) : job.state },
+    { name: "State", cell: (job) => job.error ? h("span.bad", {}, `${job.state}: ${readable(job.error)}`) : job.state },
     { name: "", cell: (job) => isActive(job) && h("button", {
-      type: "button", "data-key": job.id, onclick: () => attempt(() => del(`${jobs}/${path(job.id)}`), "Cancelled.").then(again),
+      type: "button", "data-key": job.id, onclick: () => attempt(() => del(`${jobs}/${path(job.id)}`), "The job stops after its current batch.").then(again),
     }, "Cancel job") },
   ];
   async function refresh() {
@@ -149,7 +178,14 @@ export function actionsPanel(where, target, changed) {
     fill(history, ended.length > 0 && plainTable("Recent jobs", columns, ended.slice(0, HISTORY_MAX)));
   }
 
+  /** @param {{type: string, exclusive: boolean}} about Removes the actions that the queue would refuse. */
+  function setQueue({ type, exclusive }) {
+    const refused = exclusive ? Object.keys(JOBS) : type === "stream" ? ["move", "delete"] : [];
+    for (const option of [...action.options]) if (refused.includes(option.value)) option.remove();
+    adapt();
+  }
+
   adapt();
   const element = h("form.card", { "aria-label": "Act on messages", onsubmit }, h(".bar", {}, fields, dryRun, start, scope), status.element, active);
-  return { element, history, refresh, setScope: (/** @type {string} */ text) => { tell(scope, `Applies to ${text}.`); } };
+  return { element, history, refresh, setQueue, setScope: (/** @type {string} */ text) => { tell(scope, `Applies to ${text}.`); } };
 }

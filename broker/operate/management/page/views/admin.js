@@ -1,127 +1,12 @@
-import { h, facts, fill, sure, attempt } from "../dom.js";
-import { get, put, del, path, view } from "../api.js";
-import { pagedTable, plainTable } from "../table.js";
+import { h, facts, fill } from "../dom.js";
+import { confirmAndRun, question } from "../action.js";
+import { create, get, del, path, view } from "../api.js";
+import { plainTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
-import { count, countOrUnknown, duration, limitValue, rate, rateOf, staleness } from "../format.js";
-import { administers, refresh as again, seeVhosts, session } from "../main.js";
+import { count, countedOrUnknown, countOrUnknown, duration, limitValue, rate, rateOf, staleness } from "../format.js";
+import { administers, refresh as again, seeVhosts } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
-
-const TAGS = "administrator, monitoring, policymaker, management; none: no access to this page";
-const tagsOf = (text) => text.split(",").map((tag) => tag.trim()).filter(Boolean).join(",");
-
-export function users() {
-  let permissions = [];
-  const hosts = (name) => permissions.filter((p) => p.user === name).map((p) => p.vhost);
-  const table = pagedTable({ caption: "Users", key: "users", where: "users", columns: [
-    { name: "Name", sort: "name", class: "wrap", cell: (u) => h("a", { href: view("users", u.name), "data-key": u.name }, u.name) },
-    { name: "Tags", cell: (u) => u.tags.map((tag) => h("span.badge", {}, tag)) },
-    { name: "Virtual hosts", cell: (u) => hosts(u.name).join(", ") || h("span.warn", {}, "none") },
-    { name: "Password", cell: (u) => u.password_hash ? "set" : "none" },
-  ] });
-  const list = h("section");
-  const add = form({
-    title: "Add a user", verb: "Add user",
-    fields: [
-      { name: "name", label: "Name", required: true },
-      { name: "password", label: "Password", type: "password", required: true },
-      { name: "tags", label: "Tags", hint: TAGS },
-    ],
-    submit: async ({ name, password, tags }, shown) => {
-      await put(`users/${path(name)}`, { password, tags: tagsOf(tags) });
-      shown.reset();
-      again();
-      return `User ${name} was added. It needs permissions before it can connect.`;
-    },
-  });
-  async function refresh() {
-    const [granted, backends] = await Promise.all([get("permissions"), get("auth/backends")]);
-    permissions = granted;
-    await table.refresh();
-    fill(list, backends.length > 0 && plainTable("Authentication backends of this node", [
-      { name: "Backend", cell: (b) => b.name },
-      { name: "Allowed", number: true, cell: (b) => count(b.allowed) },
-      { name: "Refused", number: true, cell: (b) => count(b.refused) },
-      { name: "Failed", number: true, cell: (b) => count(b.failed) },
-      { name: "State", cell: (b) => b.failure ? h("span.bad", {}, b.failure) : "ok" },
-    ], backends));
-  }
-  return { element: h("div", {}, table.element, list, add), refresh };
-}
-
-export function user(name) {
-  const where = `users/${path(name)}`;
-  const list = h("section");
-  const allow = form({
-    title: "Set permissions in a virtual host", verb: "Set permissions", open: true,
-    fields: [
-      { name: "vhost", label: "Virtual host", type: "select", options: session.vhosts },
-      { name: "configure", label: "Configure", value: ".*" },
-      { name: "write", label: "Write", value: ".*" },
-      { name: "read", label: "Read", value: ".*" },
-    ],
-    submit: async ({ vhost, ...rest }) => { await put(`permissions/${path(vhost, name)}`, rest); again(); return "Set."; },
-  });
-  const topics = form({
-    title: "Set topic permissions", verb: "Set topic permissions",
-    fields: [
-      { name: "vhost", label: "Virtual host", type: "select", options: session.vhosts },
-      { name: "exchange", label: "Exchange", required: true, value: "amq.topic" },
-      { name: "write", label: "Write", value: ".*" },
-      { name: "read", label: "Read", value: ".*" },
-    ],
-    submit: async ({ vhost, ...rest }) => { await put(`topic-permissions/${path(vhost, name)}`, rest); again(); return "Set."; },
-  });
-  const change = form({
-    title: "Change the password or the tags", verb: "Change",
-    fields: [
-      { name: "password", label: "New password", type: "password", hint: "Leave it empty to keep the current one." },
-      { name: "tags", label: "Tags", hint: TAGS },
-    ],
-    submit: async ({ password, tags }) => {
-      const present = await get(where);
-      const secret = password ? { password } : { password_hash: present.password_hash, hashing_algorithm: present.hashing_algorithm };
-      await put(where, { ...secret, tags: tagsOf(tags) });
-      again();
-      return "Changed.";
-    },
-  });
-  const remove = async () => {
-    if (!await sure(`Delete the user ${name}? Its connections are closed.`, "Delete it")) return;
-    const gone = await attempt(async () => { await del(where); return true; }, "Deleted.");
-    if (gone) location.hash = "#/users";
-  };
-  const revoke = async (p) => {
-    if (!await sure(`Clear the permissions of ${name} in ${p.vhost}?`, "Clear permissions")) return;
-    await attempt(() => del(`permissions/${path(p.vhost, name)}`), "Taken away.");
-    again();
-  };
-  let first = true;
-  async function refresh() {
-    const [u, permissions, topic] = await Promise.all([get(where), get(`${where}/permissions`), get(`${where}/topic-permissions`)]);
-    if (first) {
-      change.querySelector("input[name=tags]").value = u.tags.join(", ");
-      first = false;
-    }
-    fill(list, h("p", {}, "Tags: ", u.tags.length ? u.tags.map((tag) => h("span.badge", {}, tag)) : "none"),
-      plainTable("Permissions, as regular expressions", [
-        { name: "Virtual host", cell: (p) => p.vhost },
-        { name: "Configure", cell: (p) => h("code", {}, p.configure) },
-        { name: "Write", cell: (p) => h("code", {}, p.write) },
-        { name: "Read", cell: (p) => h("code", {}, p.read) },
-        { name: "", cell: (p) => h("button.danger", { type: "button", "data-key": `revoke-${p.vhost}`, onclick: () => revoke(p) }, "Take away") },
-      ], permissions),
-      plainTable("Topic permissions", [
-        { name: "Virtual host", cell: (p) => p.vhost },
-        { name: "Exchange", cell: (p) => p.exchange },
-        { name: "Write", cell: (p) => h("code", {}, p.write) },
-        { name: "Read", cell: (p) => h("code", {}, p.read) },
-      ], topic));
-  }
-  const element = h("div", {}, list, allow, topics, change,
-    h("section", {}, h("button.danger", { type: "button", onclick: remove }, "Delete this user")));
-  return { title: `User ${name}`, element, refresh };
-}
 
 /** A virtual host's message count, with its age if it is not current. One without queues has no counts. */
 function held(v, messages) {
@@ -132,10 +17,6 @@ function held(v, messages) {
 
 export function vhosts() {
   const list = h("section");
-  const changed = async () => {
-    await seeVhosts();
-    again();
-  };
   const add = form({
     title: "Add a virtual host", verb: "Add virtual host",
     fields: [
@@ -144,20 +25,30 @@ export function vhosts() {
       { name: "tags", label: "Tags" },
     ],
     submit: async ({ name, description, tags }) => {
-      await put(`vhosts/${path(name)}`, { description, tags: tagsOf(tags) });
-      await changed();
+      await create(`vhosts/${path(name)}`, { description, tags }, `The virtual host ${name}`);
+      await seeVhosts();
+      again();
       return `Virtual host ${name} was added.`;
     },
   });
-  const remove = async (name) => {
-    if (!await sure(`Delete the virtual host ${name} with all its queues and messages?`, "Delete it")) return;
-    await attempt(() => del(`vhosts/${path(name)}`), "Deleted.");
-    changed();
-  };
+  const remove = (name) => confirmAndRun({
+    ask: async () => {
+      const [v, queues] = await Promise.all([get(`vhosts/${path(name)}`), get(`queues/${path(name)}?page=1&page_size=1&columns=name`)]);
+      const messages = countedOrUnknown(v.queues_unavailable ? undefined : v.messages ?? 0, "message");
+      return question(`Delete the virtual host ${name}?`, [
+        `This deletes ${countedOrUnknown(queues.total_count, "queue")} with ${messages}, and all its exchanges, policies, shovels and permissions. Its connections are closed.`]);
+    },
+    verb: "Delete it",
+    run: async () => {
+      await del(`vhosts/${path(name)}`);
+      await seeVhosts();
+      return `Deleted the virtual host ${name}.`;
+    },
+  });
   async function refresh() {
     const all = await get("vhosts");
     fill(list, plainTable("Virtual hosts", [
-      { name: "Name", cell: (v) => h("a", { href: view("vhosts", v.name), "data-key": v.name }, v.name) },
+      { name: "Name", class: "wrap", cell: (v) => h("a", { href: view("vhosts", v.name), "data-key": v.name }, v.name) },
       { name: "Description", cell: (v) => v.description },
       { name: "Ready", number: true, cell: (v) => held(v, v.messages_ready) },
       { name: "Unacked", number: true, cell: (v) => held(v, v.messages_unacknowledged) },

@@ -1,13 +1,14 @@
 // The controls of the list of queues: actions on the selected queues, and the choice of columns.
 
 import { h, say, sure, tell } from "../dom.js";
+import { question } from "../action.js";
 import { preference } from "../address.js";
 import { del, path, put } from "../api.js";
-import { counted } from "../format.js";
+import { counted, countedOrUnknown } from "../format.js";
 import { selection } from "../list.js";
 import { refresh } from "../main.js";
 
-/** @typedef {{vhost: string, name: string, messages?: number, messages_ready?: number, messages_delayed?: number, consumers?: number}} Queue */
+/** @typedef {{vhost: string, name: string, type: string, exclusive: boolean, messages?: number, messages_ready?: number, messages_delayed?: number, consumers?: number}} Queue */
 
 /** These leave no room for names as long as OpenStack's. */
 const HIDDEN_BY_DEFAULT = "Type,Policy,Leader,Total,Acked";
@@ -16,17 +17,21 @@ const hiddenColumns = preference("hide", "leveret-hidden-queue-columns", HIDDEN_
 /** @type {(queues: Queue[], of: (queue: Queue) => number | undefined, noun: string) => string} */
 function total(queues, of, noun) {
   const sum = queues.reduce((before, queue) => before + (of(queue) ?? NaN), 0);
-  return Number.isNaN(sum) ? `an unknown number of ${noun}s` : counted(sum, noun);
+  return countedOrUnknown(sum, noun);
 }
 
-/** @type {{verb: string, past: string, run: (where: string) => Promise<unknown>, loss?: (queues: Queue[]) => string}[]} */
+/** @param {Queue[]} queues */
+export const purgeLoss = (queues) => `This deletes ${total(queues, (queue) => (queue.messages_ready ?? NaN) + (queue.messages_delayed ?? 0), "message")}.`;
+/** @param {Queue[]} queues */
+export const deletionLoss = (queues) =>
+  `This deletes ${total(queues, (queue) => queue.messages, "message")} and cancels ${total(queues, (queue) => queue.consumers, "consumer")}.`;
+
+/** @type {{verb: string, past: string, run: (where: string) => Promise<unknown>, loss?: (queues: Queue[]) => string, skips?: (queue: Queue) => boolean}[]} */
 const ACTIONS = [
-  { verb: "Pause", past: "Paused", run: (where) => put(`${where}/pause`) },
-  { verb: "Resume", past: "Resumed", run: (where) => del(`${where}/pause`) },
-  { verb: "Purge", past: "Purged", run: (where) => del(`${where}/contents`),
-    loss: (queues) => `This deletes ${total(queues, (it) => (it.messages_ready ?? NaN) + (it.messages_delayed ?? 0), "message")}.` },
-  { verb: "Delete", past: "Deleted", run: (where) => del(where),
-    loss: (queues) => `This deletes ${total(queues, (it) => it.messages, "message")} and cancels ${total(queues, (it) => it.consumers, "consumer")}.` },
+  { verb: "Pause", past: "Paused", run: (where) => put(`${where}/pause`), skips: (queue) => queue.exclusive },
+  { verb: "Resume", past: "Resumed", run: (where) => del(`${where}/pause`), skips: (queue) => queue.exclusive },
+  { verb: "Purge", past: "Purged", run: (where) => del(`${where}/contents`), loss: purgeLoss, skips: (queue) => queue.type === "stream" },
+  { verb: "Delete", past: "Deleted", run: (where) => del(where), loss: deletionLoss },
 ];
 
 export function bulkActions() {
@@ -36,15 +41,16 @@ export function bulkActions() {
     h(action.loss ? "button.danger" : "button", { type: "button", disabled: true, onclick: () => apply(action) }, action.verb));
   const rows = selection((/** @type {Queue} */ it) => JSON.stringify([it.vhost, it.name]), (it) => it.name, (selected) => {
     tell(label, `${selected.length} selected`);
-    for (const button of buttons) button.disabled = selected.length === 0;
+    buttons.forEach((button, at) => { button.disabled = selected.every((queue) => ACTIONS[at].skips?.(queue)); });
   });
 
   /** @param {typeof ACTIONS[number]} action */
-  async function apply({ verb, past, run, loss }) {
-    const queues = rows.selected();
+  async function apply({ verb, past, run, loss, skips }) {
+    const queues = rows.selected().filter((queue) => !skips?.(queue));
+    const skipped = rows.selected().length - queues.length;
     const title = `${verb} ${counted(queues.length, "queue")}`;
     const names = h("pre", {}, queues.map((it) => `${it.name} in ${it.vhost}`).join("\n"));
-    if (!await sure([`${title}? `, loss?.(queues), names], title)) return;
+    if (!await sure(question(`${title}?`, [loss?.(queues), skipped > 0 && `This skips ${counted(skipped, "selected queue")} that cannot be ${past.toLowerCase()}.`], names), title)) return;
     rows.clear();
     const failed = [];
     for (const { vhost, name } of queues) {

@@ -136,8 +136,9 @@ export function calls() {
   let [asked, isOn] = [0, false];
   const search = searchField("search-calls", "Message id, request id, queue or method", again);
   const toggle = h("button", { type: "button", hidden: true, onclick: async () => {
-    if (isOn && !(await sure("Switch the view of calls off, and discard its data?", "Switch off"))) return;
-    await attempt(async () => (isOn ? del : put)(`calls/${path(await chosen)}`));
+    const wasOn = isOn;
+    if (wasOn && !(await sure(`Switch the view of calls in ${await chosen} off, and discard its data?`, "Switch off"))) return;
+    await attempt(async () => (wasOn ? del : put)(`calls/${path(await chosen)}`));
     again();
   } });
   const [state, gaps] = [h("span.grow"), h("p.warn.stale", { role: "alert" })];

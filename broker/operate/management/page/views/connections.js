@@ -1,8 +1,10 @@
-import { h, facts, fill, sure, attempt } from "../dom.js";
+import { h, facts, fill } from "../dom.js";
+import { confirmAndRun, question } from "../action.js";
 import { get, del, path, view } from "../api.js";
 import { pagedTable, plainTable } from "../table.js";
 import { chart, points } from "../chart.js";
-import { bytes, count, rate, when, rateOf } from "../format.js";
+import { bytes, count, counted, rate, when, rateOf } from "../format.js";
+import { isTable } from "../json.js";
 import { refresh as again, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { connectionStreams } from "./streams.js";
@@ -36,11 +38,17 @@ export function connection(name) {
   const streams = connectionStreams(name);
   const traffic = chart("Traffic", (v) => `${bytes(Math.round(v))}/s`, true);
   const where = `connections/${path(name)}`;
-  const close = async () => {
-    if (!await sure(`Close the connection ${name}?`, "Close it")) return;
-    const gone = await attempt(async () => { await del(where); return true; }, "Closed.");
-    if (gone) location.hash = "#/connections";
-  };
+  const close = () => confirmAndRun({
+    ask: async () => {
+      const [c, channels] = await Promise.all([get(where), get(`${where}/channels`)]);
+      const unacked = channels.reduce((sum, channel) => sum + (channel.messages_unacknowledged ?? 0), 0);
+      return question(`Close the connection ${name}?`, [
+        `It belongs to ${c.user_provided_name || c.client_id || "a client"} of the user ${c.user} in ${c.vhost}.`,
+        `Its exclusive queues are deleted with their messages. Its ${counted(unacked, "unacknowledged message")} will be requeued.`]);
+    },
+    verb: "Close it", next: "#/connections",
+    run: () => del(where).then(() => `Closed the connection ${name}.`),
+  });
   const element = h("div", {}, rangeBar(again), h(".charts", {}, traffic.element), about, streams.element, open,
     h("section", {}, h("button.danger", { type: "button", onclick: close }, "Close this connection")));
   async function refresh() {
@@ -49,7 +57,7 @@ export function connection(name) {
       ["Protocol", c.protocol], ["TLS", c.ssl ? "yes" : "no"], ["State", c.state], ["Connected", when(c.connected_at)],
       ["Heartbeat", c.timeout ? `${c.timeout} s` : "none"], ["Frame size", bytes(c.frame_max)], ["Channel limit", count(c.channel_max)]];
     for (const [key, value] of Object.entries(c.client_properties || {})) {
-      if (typeof value !== "object") lines.push([`Client: ${key}`, value]);
+      if (value !== null && !isTable(value) && !Array.isArray(value)) lines.push([`Client: ${key}`, value]);
     }
     fill(about, facts(lines));
     traffic.update([["from the client", "recv_oct"], ["to the client", "send_oct"]].map(([title, field]) =>

@@ -67,8 +67,8 @@ export function doctorPanel() {
     /** @type {Diagnosis} */
     const diagnosis = await get(inVhost("doctor")).catch((error) => {
       // Without the node, the last findings stay, and the page marks them as old.
-      if (error.status === 401 || error.status === 0) throw error;
-      return { findings: [], notes: [], error: error.message };
+      if (error.status === 0) throw error;
+      return { findings: [], notes: [], error: error.status === 401 ? "You have no permissions in this virtual host." : error.message };
     });
     const none = "error" in diagnosis ? h("p.warn", {}, `Unknown. ${diagnosis.error}`) : h("p.good", {}, "No problems found.");
     fill(element, h("h2", { id: "doctor" }, "What is wrong right now?"),

@@ -1,13 +1,17 @@
-import { h, facts, fill, sure, attempt, say } from "../dom.js";
-import { get, put, post, del, path, view } from "../api.js";
+import { h, facts, fill, warning } from "../dom.js";
+import { confirmAndRun, question, someOf } from "../action.js";
+import { create, get, post, del, path, view } from "../api.js";
 import { pagedTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
-import { countOrUnknown, oneLine, rate, rateOf } from "../format.js";
+import { counted, countedOrUnknown, countOrUnknown, oneLine, rate, rateOf } from "../format.js";
+import { isSame } from "../json.js";
 import { inVhost, refresh as again, session } from "../main.js";
 import { settingBadges } from "../features.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { deduplicationTable } from "./deduplication.js";
+import { settingOf } from "./get.js";
+import { publishForm } from "./publish.js";
 
 const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-recent-history", "x-jms-topic", "x-delayed-message", "x-message-deduplication"];
 
@@ -53,7 +57,7 @@ export function exchanges() {
       { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value per line; alternate-exchange = name, x-delayed-type = direct" },
     ],
     submit: async ({ vhost, name, ...rest }) => {
-      await put(`exchanges/${path(vhost, name)}`, rest);
+      await create(`exchanges/${path(vhost, name)}`, rest, `The exchange ${name} in ${vhost}`);
       again();
       return `Exchange ${name} was added.`;
     },
@@ -66,12 +70,22 @@ const keyOf = (what, b) => [what, b.source, b.destination_type, b.destination, b
 
 /** A table of bindings, each with a button to remove it. */
 export function bindingTable(caption, where, column) {
-  const remove = async (b) => {
-    if (!await sure(`Remove the binding ${b.source} → ${b.destination} (${b.routing_key})?`, "Remove it")) return;
-    const kind = b.destination_type === "queue" ? "q" : "e";
-    await attempt(() => del(`bindings/${path(b.vhost)}/e/${path(b.source)}/${kind}/${path(b.destination)}/${path(b.properties_key)}`), "Removed.");
-    again();
-  };
+  const remove = (b) => confirmAndRun({
+    ask: async () => {
+      const source = `exchanges/${path(b.vhost, b.source)}`;
+      const [x, bindings] = await Promise.all([get(`${source}?columns=auto_delete`), get(`${source}/bindings/source?page=1&page_size=1`)]);
+      const match = [`the key “${b.routing_key}”`, oneLine(b.arguments)].filter(Boolean).join(" and ");
+      return question(`Remove the binding from ${b.source} to the ${b.destination_type} ${b.destination} in ${b.vhost}?`, [
+        `It has ${match}. A message that no other binding routes will be dropped.`,
+        x.auto_delete && bindings.total_count === 1 && h("b.bad", {}, `This also deletes the auto-delete exchange ${b.source}.`)]);
+    },
+    verb: "Remove it",
+    run: async () => {
+      const kind = b.destination_type === "queue" ? "q" : "e";
+      await del(`bindings/${path(b.vhost)}/e/${path(b.source)}/${kind}/${path(b.destination)}/${path(b.properties_key)}`);
+      return `Removed the binding from ${b.source} to ${b.destination}.`;
+    },
+  });
   return pagedTable({ caption, where, named: false, pageSize: 25, key: caption, columns: [
     column,
     { name: "Routing key", sort: "routing_key", cell: (b) => h("code", {}, b.routing_key) },
@@ -83,27 +97,33 @@ export function bindingTable(caption, where, column) {
 export const toDestination = { name: "To", cell: (b) => h("a", { href: view(b.destination_type === "queue" ? "queues" : "exchanges", b.vhost, b.destination), "data-key": keyOf("to", b) }, `${b.destination_type} ${b.destination}`) };
 export const fromSource = { name: "From", cell: (b) => b.source === "" ? "(the default exchange)" : h("a", { href: view("exchanges", b.vhost, b.source), "data-key": keyOf("from", b) }, `exchange ${b.source}`) };
 
-/** A form that publishes a message. */
-export function publishForm(vhost, exchangeName, key) {
-  return form({
-    title: "Publish a message", verb: "Publish",
-    fields: [
-      { name: "routing_key", label: "Routing key", value: key ?? "" },
-      { name: "delivery_mode", label: "Delivery mode", type: "select", options: [["1", "transient"], ["2", "persistent"]], value: "2" },
-      { name: "headers", label: "Headers", type: "json" },
-      { name: "properties", label: "Properties", type: "json", hint: "content_type = text/plain, reply_to = …" },
-      { name: "payload", label: "Payload", type: "textarea" },
-    ],
-    submit: async ({ routing_key, delivery_mode, headers, properties, payload }) => {
-      const sent = await post(`exchanges/${path(vhost, exchangeName || "amq.default")}/publish`, {
-        routing_key, payload, payload_encoding: "string",
-        properties: { ...properties, delivery_mode: Number(delivery_mode), headers },
-      });
-      again();
-      if (!sent.routed) say("The message was routed to no queue.", true);
-      return sent.routed ? "Published." : "The message was routed to no queue.";
-    },
-  });
+/** Binds a queue (`q`) or an exchange (`e`), and returns the notice. */
+export async function addBinding(vhost, source, kind, destination, binding) {
+  const where = `bindings/${path(vhost)}/e/${path(source)}/${kind}/${path(destination)}`;
+  // The bind itself names an end that is missing.
+  const before = await get(where).catch(() => []);
+  await post(where, binding);
+  again();
+  const existed = before.some((b) => b.routing_key === binding.routing_key && isSame(b.arguments, binding.arguments));
+  return existed ? warning("This binding exists already. Nothing was changed.") : `Bound ${destination} to ${source}.`;
+}
+
+/** What the deletion of an exchange does to the objects that depend on it. */
+async function harmsOfDeletion(vhost, name) {
+  const where = `exchanges/${path(vhost, name)}`;
+  const columns = "columns=name,arguments,effective_policy_definition,policy";
+  const [x, out, into, queues, all, policies] = await Promise.all([
+    get(where), ...["source", "destination"].map((end) => get(`${where}/bindings/${end}?page=1&page_size=1`)),
+    get(`queues/${path(vhost)}?${columns}&disable_stats=true`), get(`exchanges/${path(vhost)}?${columns}&disable_stats=true`), get(`policies/${path(vhost)}`)]);
+  const alternateOf = (other) => other.arguments?.["alternate-exchange"] ?? policies.find((p) => p.name === other.policy)?.definition["alternate-exchange"];
+  const dying = queues.filter((q) => settingOf(q, "dead-letter-exchange") === name).map((q) => q.name);
+  const falling = all.filter((other) => alternateOf(other) === name).map((other) => other.name);
+  return [
+    x.delay_queue && x.messages_delayed !== 0 && h("b.bad", {}, `This deletes ${countedOrUnknown(x.messages_delayed, "delayed message")}.`),
+    dying.length > 0 && h("b.bad", {}, `It is the dead-letter exchange of ${someOf(dying)}. Their dead letters will reach no queue.`),
+    falling.length > 0 && h("b.bad", {}, `It is the alternate exchange of ${someOf(falling)}. Their unroutable messages will be dropped.`),
+    `This removes ${counted(out.total_count + into.total_count, "binding")}, and publishes to the exchange will fail.`,
+  ];
 }
 
 export function exchange(vhost, name) {
@@ -112,11 +132,11 @@ export function exchange(vhost, name) {
   const where = `exchanges/${path(vhost, name)}`;
   const out = bindingTable("Bindings from this exchange", `${where}/bindings/source`, toDestination);
   const into = bindingTable("Bindings to this exchange", `${where}/bindings/destination`, fromSource);
-  const remove = async () => {
-    if (!await sure(`Delete the exchange ${name}?`, "Delete it")) return;
-    const gone = await attempt(async () => { await del(where); return true; }, "Deleted.");
-    if (gone) location.hash = "#/exchanges";
-  };
+  const remove = () => confirmAndRun({
+    ask: async () => question(`Delete the exchange ${name} in ${vhost}?`, await harmsOfDeletion(vhost, name)),
+    verb: "Delete it", next: "#/exchanges",
+    run: () => del(where).then(() => `Deleted the exchange ${name}.`),
+  });
   const bind = form({
     title: "Bind a queue or an exchange to this one", verb: "Bind",
     fields: [
@@ -125,14 +145,11 @@ export function exchange(vhost, name) {
       { name: "routing_key", label: "Routing key" },
       { name: "arguments", label: "Arguments", type: "json" },
     ],
-    submit: async ({ kind, destination, ...rest }) => {
-      await post(`bindings/${path(vhost)}/e/${path(name)}/${kind}/${path(destination)}`, rest);
-      again();
-      return "Bound.";
-    },
+    submit: ({ kind, destination, ...rest }) => addBinding(vhost, name, kind, destination, rest),
   });
   const element = h("div", {}, rangeBar(again), h(".charts", {}, rates.element), about, out.element, into.element, bind, publishForm(vhost, name),
-    h("section", {}, h("button.danger", { type: "button", onclick: remove }, "Delete this exchange")));
+    // The broker refuses to delete its own exchanges.
+    !name.startsWith("amq.") && h("section", {}, h("button.danger", { type: "button", onclick: remove }, "Delete this exchange")));
   async function refresh() {
     const [x] = await Promise.all([get(`${where}?${samplesOf("msg_rates")}`), out.refresh(), into.refresh()]);
     const lines = [["Type", x.type], ["Virtual host", x.vhost], ["Features", features(x)], ["Arguments", oneLine(x.arguments)], ["Policy", x.policy || ""]];

@@ -1,12 +1,15 @@
 // Federation links and their upstreams.
 
-import { h, fill, attempt, sure } from "../dom.js";
-import { get, put, del, path } from "../api.js";
+import { h, fill, attempt } from "../dom.js";
+import { confirmAndRun, question } from "../action.js";
+import { create, get, del, path } from "../api.js";
+import { editableTable, editForm, rowKey } from "../edit.js";
 import { plainTable } from "../table.js";
 import { form } from "../form.js";
-import { count } from "../format.js";
-import { administers, inVhost, refresh as again, session } from "../main.js";
+import { count, oneLine } from "../format.js";
+import { inVhost, makesPolicies, monitors, refresh as again } from "../main.js";
 import { vhostField } from "./exchanges.js";
+import { ACK_FIELD, addresses, checkOthers, masked, noLinks, unmasked } from "./links.js";
 
 /**
  * @typedef {object} Link
@@ -34,18 +37,16 @@ const KNOWN = [
   ["Queues", { queue: "", "consumer-tag": "" }],
 ];
 
-/**
- * An upstream's URIs without credentials and query, which can hold passwords.
- * @param {Upstream} upstream
- */
-function addresses({ value }) {
-  return [value?.uri ?? []].flat().map((uri) => String(uri).replace(/\/\/.*@/s, "//").replace(/\?.*/s, "")).join(" ");
-}
+const FIELDS = [
+  { name: "uri", label: "URI", required: true, hint: "amqp://user:password@host/vhost; separate several with spaces" },
+  ACK_FIELD,
+  { name: "more", label: "Other settings", type: "json", hint: "JSON, or one key = value per line", known: KNOWN },
+];
 
 /** @param {Upstream} upstream */
 function settings({ value }) {
   const shown = Object.entries(value ?? {}).filter(([key, setting]) => key !== "uri" && !String(setting).includes("://"));
-  return shown.map(([key, setting]) => `${key}: ${setting}`).join(", ");
+  return oneLine(Object.fromEntries(shown));
 }
 
 /** @param {Link} link */
@@ -55,34 +56,50 @@ async function restart(link) {
 }
 
 /** @param {Upstream} upstream */
-async function remove({ vhost, name }) {
-  if (!await sure(`Delete the upstream ${name}? Its links stop. Messages that wait on it stay there.`, "Delete it")) return;
-  await attempt(() => del(`${PARAMETERS}/${path(vhost, name)}`), "Deleted.");
-  again();
+function remove({ vhost, name }) {
+  return confirmAndRun({
+    ask: () => question(`Delete the upstream ${name} in ${vhost}?`, ["Its links stop. Messages that wait on it stay there."]),
+    verb: "Delete it",
+    run: () => del(`${PARAMETERS}/${path(vhost, name)}`).then(() => `Deleted the upstream ${name}.`),
+  });
 }
 
-/** @param {{vhost: string, name: string, uri: string, ack: string, more: object}} values */
-async function add({ vhost, name, uri, ack, more }) {
-  const uris = uri.trim().split(/\s+/);
-  await put(`${PARAMETERS}/${path(vhost, name)}`, { value: { ...more, uri: uris.length > 1 ? uris : uris[0], "ack-mode": ack } });
+/** @type {(values: import("../edit.js").Values, stored?: Upstream) => object} */
+function bodyOf({ uri, ack, more }, stored) {
+  checkOthers(more, ["uri", "ack-mode"]);
+  const keepsDefault = stored && !stored.value?.["ack-mode"] && ack === ACK_FIELD.value;
+  return { value: { ...more, uri: unmasked(uri, stored?.value?.uri), "ack-mode": keepsDefault ? undefined : ack } };
+}
+
+/** @param {import("../edit.js").Values} values */
+async function add({ vhost, name, ...values }) {
+  await create(`${PARAMETERS}/${path(vhost, name)}`, bodyOf(values), `The upstream ${name} in ${vhost}`);
   again();
-  return `The upstream ${name} is set. A policy with federation-upstream starts its links.`;
+  return `The upstream ${name} was added. A policy with federation-upstream starts its links.`;
+}
+
+/** @type {(upstream: Upstream, shared: {find: () => Upstream | undefined}, close: () => void) => ReturnType<typeof editForm>} */
+function editor({ vhost, name }, shared, close) {
+  const where = () => `${PARAMETERS}/${path(vhost, name)}`;
+  return editForm({
+    ...shared, verb: "Save upstream", fields: FIELDS, where,
+    toValues: (/** @type {Upstream} */ { value }) => {
+      const { uri, "ack-mode": ack = ACK_FIELD.value, ...more } = value ?? {};
+      return { uri: masked(uri), ack, more };
+    },
+    submit: async (values, { stored, put }) => {
+      await put(where(), bodyOf(values, stored));
+      close();
+      return `The upstream ${name} is saved.`;
+    },
+  });
 }
 
 export function federation() {
-  const [links, upstreams] = [h("section"), h("section")];
-  const user = /** @type {{tags: string[]} | null} */ (session.user);
-  const changes = administers() || Boolean(user?.tags.includes("policymaker"));
-  const adding = form({
-    title: "Add or change an upstream", verb: "Set upstream", submit: add,
-    fields: [
-      vhostField(),
-      { name: "name", label: "Name", required: true },
-      { name: "uri", label: "URI", required: true, hint: "amqp://user:password@host/vhost; separate several with spaces" },
-      { name: "ack", label: "Acknowledgement", type: "select", options: ["on-confirm", "on-publish", "no-ack"] },
-      { name: "more", label: "Other settings", type: "json", hint: "JSON, or one key = value per line", known: KNOWN },
-    ],
-  });
+  const links = h("section");
+  const upstreams = editableTable("upstreams", editor);
+  const changes = makesPolicies();
+  const adding = form({ title: "Add an upstream", verb: "Add upstream", submit: add, fields: [vhostField(), { name: "name", label: "Name", required: true }, ...FIELDS] });
   /** @type {{name: string, number?: boolean, cell: (link: Link) => unknown}[]} */
   const linkColumns = [
     { name: "Virtual host", cell: (link) => link.vhost },
@@ -98,14 +115,15 @@ export function federation() {
   /** @type {{name: string, cell: (upstream: Upstream) => unknown}[]} */
   const upstreamColumns = [
     { name: "Virtual host", cell: (upstream) => upstream.vhost },
-    { name: "Name", cell: (upstream) => upstream.name },
-    { name: "URI", cell: addresses },
+    { name: "Name", cell: (upstream) => h("span", { "data-key": rowKey(upstream) }, upstream.name) },
+    { name: "URI", cell: (upstream) => addresses(upstream.value?.uri) },
     { name: "Settings", cell: settings },
-    { name: "", cell: (upstream) => h("button.danger", { type: "button", "data-key": `delete-${upstream.vhost}-${upstream.name}`, onclick: () => remove(upstream) }, "Delete") },
+    { name: "", cell: (upstream) => [upstreams.button(upstream), " ", h("button.danger", { type: "button", "data-key": "delete", onclick: () => remove(upstream) }, "Delete")] },
   ];
   async function refresh() {
-    fill(links, plainTable("Links", linkColumns, await get(inVhost("federation-links"))));
-    if (changes) fill(upstreams, plainTable("Upstreams", upstreamColumns, await get(inVhost(PARAMETERS))));
+    const running = monitors() ? await get(inVhost("federation-links")) : [];
+    fill(links, plainTable("Links", linkColumns, running, undefined, monitors() ? noLinks() : "The state of links needs the tag monitoring."));
+    if (changes) upstreams.draw("Upstreams", upstreamColumns, await get(inVhost(PARAMETERS)));
   }
-  return { element: h("div", {}, links, upstreams, changes && adding), refresh };
+  return { element: h("div", {}, links, upstreams.element, changes && adding), refresh };
 }

@@ -7,7 +7,7 @@ import { count, countOrUnknown } from "../format.js";
 import { administers, refresh as again } from "../main.js";
 import { plainTable } from "../table.js";
 
-/** @typedef {{name: string, vhost: string, user_provided_name?: string, user?: string, type?: string, messages?: number, consumers?: number, tags?: string[]}} Found */
+/** @typedef {{name: string, vhost: string, user_provided_name?: string, client_id?: string, user?: string, type?: string, messages?: number, consumers?: number, tags?: string[]}} Found */
 /** @typedef {import("../list.js").Column<Found>} Column */
 
 const SHOWN_MAX = 10;
@@ -15,8 +15,8 @@ const ADDRESS = "#/search";
 
 /** @type {(address: (found: Found) => string) => Column} */
 const named = (address) => ({ name: "Name", class: "wrap", cell: (found) => [
-  h("a", { href: address(found) }, found.user_provided_name || found.name),
-  found.user_provided_name && h("div.quiet", {}, h("small", {}, found.name))] });
+  h("a", { href: address(found) }, found.user_provided_name || found.client_id || found.name),
+  (found.user_provided_name || found.client_id) && h("div.quiet", {}, h("small", {}, found.name))] });
 /** @type {Column} */
 const VHOST = { name: "Virtual host", cell: (found) => found.vhost };
 
@@ -28,7 +28,7 @@ const KINDS = [
     { name: "Consumers", number: true, cell: (queue) => countOrUnknown(queue.consumers) }] },
   { kind: "exchanges", title: "Exchanges", fields: "name,vhost,type", columns: [
     named((exchange) => view("exchanges", exchange.vhost, exchange.name)), VHOST, { name: "Type", cell: (exchange) => exchange.type }] },
-  { kind: "connections", title: "Connections", fields: "name,vhost,user,user_provided_name", columns: [
+  { kind: "connections", title: "Connections", fields: "name,vhost,user,user_provided_name,client_id", columns: [
     named((connection) => view("connections", connection.name)), VHOST, { name: "User", cell: (connection) => connection.user }] },
   { kind: "users", title: "Users", fields: "name,tags", columns: [
     named((user) => view("users", user.name)), { name: "Tags", cell: (user) => user.tags?.join(", ") }] },
@@ -77,7 +77,7 @@ export function find() {
   /** @type {(kind: typeof KINDS[number], name: string) => Promise<unknown>} */
   async function results({ kind, title, fields, columns }, name) {
     if (kind === "users" && !administers()) return false;
-    const query = new URLSearchParams({ name, page: "1", page_size: String(SHOWN_MAX), columns: fields });
+    const query = new URLSearchParams({ words: name, page: "1", page_size: String(SHOWN_MAX), columns: fields });
     const { items, filtered_count: total } = await get(`${kind}?${query}`);
     const list = `${view(kind)}?${new URLSearchParams({ name, vhost: "" })}`;
     return total > 0 && h("section", { "data-key": kind }, plainTable(`${title} – ${count(total)}`, columns, items),

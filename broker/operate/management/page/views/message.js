@@ -49,6 +49,16 @@ export function messageDetails(message) {
 }
 
 /**
+ * The start of the body, or the name of its call.
+ * @param {Message} message
+ */
+export function previewText(message) {
+  const call = [message.oslo?.method ?? message.oslo?.event_type, message.oslo?.request_id].filter(Boolean).join(" ");
+  const text = call || (message.payload_encoding === "base64" ? "(binary)" : message.payload?.trim());
+  return text?.slice(0, PREVIEW_CHARS) || "(empty)";
+}
+
+/**
  * A line of the body, as a button that opens the details.
  * @param {Message} message
  */
@@ -60,9 +70,7 @@ export function preview(message) {
     document.getElementById("main")?.append(dialog);
     dialog.showModal();
   }
-  const call = [message.oslo?.method ?? message.oslo?.event_type, message.oslo?.request_id].filter(Boolean).join(" ");
-  const text = call || (message.payload_encoding === "base64" ? "(binary)" : message.payload?.trim());
-  return h("button.link", { type: "button", "data-key": `message-${message.id}`, onclick }, text?.slice(0, PREVIEW_CHARS) || "(empty)");
+  return h("button.link", { type: "button", "data-key": `message-${message.id}`, onclick }, previewText(message));
 }
 
 /** @param {string} where The queue's path in the API. */

@@ -1,16 +1,28 @@
 import { h, fill } from "../dom.js";
-import { get, view } from "../api.js";
+import { get, path, refusal, view } from "../api.js";
 import { bands, chart, points, whileUp } from "../chart.js";
 import { plainTable } from "../table.js";
 import { bytes, count, countOrUnknown, duration, rate, rateOf, staleness } from "../format.js";
-import { monitors, refresh as again, seeNodes } from "../main.js";
+import { monitors, refresh as again, seeNodes, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { doctorPanel } from "./doctor.js";
 
 /** What the API calls a node's absence: 0, 1, 2. */
 export const STATES = [{ name: "up", color: "var(--good)" }, { name: "unreachable", color: "var(--warn)" }, { name: "down", color: "var(--bad)" }];
 
+/** The figures of one virtual host, in the form of the cluster's. A count is unknown without permissions in it. */
+async function figuresOf(vhost, window) {
+  const own = path(vhost);
+  const lists = { connections: `vhosts/${own}/connections`, channels: `vhosts/${own}/channels`, queues: `queues/${own}`, consumers: `consumers/${own}` };
+  const counts = Object.entries(lists).map(async ([name, where]) =>
+    [name, (await get(`${where}?page=1&page_size=1&columns=name`).catch(refusal)).total_count]);
+  const [v, ...totals] = await Promise.all([get(`vhosts/${own}?${window}`), ...counts]);
+  const empty = !v.queues_unavailable && { messages_ready: 0, messages_unacknowledged: 0 };
+  return { object_totals: Object.fromEntries(totals), queue_totals: { ...empty, ...v }, message_stats: v.message_stats ?? {} };
+}
+
 export function overview() {
+  const { vhost } = session;
   const doctor = doctorPanel();
   const stale = h("p.warn.stale");
   const tiles = h(".tiles");
@@ -22,13 +34,13 @@ export function overview() {
   const lag = chart("Replication lag, in entries", (v) => count(Math.round(v)));
   const nodes = h("section");
   const more = h(".tiles");
-  const element = h("div", {}, doctor.element, nodes, tiles, stale, rangeBar(again),
+  const element = h("div", {}, doctor.element, nodes, vhost && h("h2", {}, `Virtual host ${vhost}`), tiles, stale, rangeBar(again),
     h(".charts", {}, depth.element, rates.element, monitors() && [usage.element, disk.element, presence.element, lag.element]),
     more);
 
   async function refresh() {
     const window = samplesOf("lengths", "msg_rates", "node_stats");
-    const [all, list] = await Promise.all([get(`overview?${window}`), monitors() ? get(`nodes?${window}`) : []]);
+    const [all, list] = await Promise.all([vhost ? figuresOf(vhost, window) : get(`overview?${window}`), monitors() ? get(`nodes?${window}`) : []]);
     seeNodes(list);
     const totals = all.object_totals, queued = all.queue_totals, stats = all.message_stats;
     const tile = (number, name, where) => where
@@ -40,10 +52,10 @@ export function overview() {
       tile(countOrUnknown(queued.messages_unacknowledged), `unacked${age}`, "#/queues"),
       tile(rate(rateOf(stats, "publish") ?? 0), "published"),
       tile(rate(rateOf(stats, "deliver_get") ?? 0), "delivered"),
-      tile(count(totals.connections), "connections", "#/connections"),
-      tile(count(totals.channels), "channels", "#/channels"),
-      tile(count(totals.queues), "queues", "#/queues"),
-      tile(queued.queues_unavailable ? "unknown" : count(totals.consumers), "consumers", "#/consumers"));
+      tile(countOrUnknown(totals.connections), "connections", "#/connections"),
+      tile(countOrUnknown(totals.channels), "channels", "#/channels"),
+      tile(countOrUnknown(totals.queues), "queues", "#/queues"),
+      tile(queued.queues_unavailable ? "unknown" : countOrUnknown(totals.consumers), "consumers", "#/consumers"));
     stale.textContent = staleness(queued);
     depth.update([["ready", "messages_ready"], ["unacknowledged", "messages_unacknowledged"]].map(([name, field]) =>
       ({ name, points: points(queued[`${field}_details`], false) })));
@@ -58,7 +70,7 @@ export function overview() {
       : { name: n.name, points: points(n.entries_behind_details, false) }));
     fill(nodes, h("h2", {}, "Nodes"), nodeTable(list));
     const churn = all.churn_rates;
-    fill(more, ["connection_created", "connection_closed", "channel_created", "channel_closed", "queue_declared", "queue_created", "queue_deleted"].map((name) =>
+    fill(more, churn && ["connection_created", "connection_closed", "channel_created", "channel_closed", "queue_declared", "queue_created", "queue_deleted"].map((name) =>
       tile(rate(rateOf(churn, name)), name.replace("_", "s "))));
   }
   nodes.hidden = !monitors();

@@ -1,11 +1,12 @@
-import { h, fill, sure, attempt } from "../dom.js";
+import { h, fill, sure } from "../dom.js";
+import { confirmAndRun, question } from "../action.js";
 import { options } from "../address.js";
-import { get, put, del, path } from "../api.js";
-import { plainTable } from "../table.js";
+import { create, get, delIf, path, read } from "../api.js";
+import { editableTable, editForm, rowKey } from "../edit.js";
 import { deliverySettings } from "../features.js";
 import { form, searchField } from "../form.js";
-import { oneLine } from "../format.js";
-import { administers, inVhost, refresh as again, session } from "../main.js";
+import { hasWords, oneLine } from "../format.js";
+import { administers, inVhost, makesPolicies, refresh as again } from "../main.js";
 import { vhostField } from "./exchanges.js";
 import { effectView, needsConsent } from "./policy_effect.js";
 
@@ -33,119 +34,112 @@ function dryRun(send) {
   });
 }
 
-/** Asks about a change with its effect, or with the error that prevented its dry run. */
-function confirm(question, verb, effect) {
-  const shown = effect instanceof Error ? h("p.warn", {}, `The effect is unknown. ${effect.message}`) : effectView(effect);
-  return sure([question, shown], verb);
+/** The question about a change, with its effect or with the error that prevented its dry run. */
+function withEffect(text, effect) {
+  return question(text, [], effect instanceof Error ? h("p.warn", {}, `The effect is unknown. ${effect.message}`) : effectView(effect));
 }
 
-/** The form for any policy, or for the existing policy `p`. `done` runs once the policy is set. */
-function policyForm(kind, p, { done, ...rest }) {
+/** Sets a policy through `write(where, body)`. `done` runs once it is set. */
+function policyActions(kind, target, done) {
   const preview = h(".wide", { "aria-live": "polite" });
-  const targets = ["queues", "classic_queues", "quorum_queues", "streams"];
-  const applies = kind === "policies" ? ["all", ...targets, "exchanges"] : targets;
-  const send = ({ vhost = p.vhost, name = p.name, ...policy }, query = "") => put(`${kind}/${path(vhost, name)}${query}`, policy);
-  const element = form({
-    ...rest, footer: preview,
-    fields: [
-      ...p ? [] : [vhostField(), { name: "name", label: "Name", required: true }],
-      { name: "pattern", label: "Pattern", required: true, value: p?.pattern, hint: "A regular expression that matches names" },
-      { name: "apply-to", label: "Applies to", type: "select", value: p?.["apply-to"], options: [...new Set([...applies, p?.["apply-to"] ?? "queues"])] },
-      { name: "priority", label: "Priority", type: "number", value: p?.priority ?? 0 },
-      { name: "definition", label: "Definition", type: "json", value: p && JSON.stringify(p.definition, null, 2),
-        hint: "JSON, or one key = value per line", known: kind === "policies" ? KNOWN : KNOWN_TO_OPERATORS },
-    ],
-    submit: async (values) => {
-      const name = values.name ?? p.name;
-      const effect = await dryRun((query) => send(values, query));
-      const asks = effect instanceof Error || needsConsent(effect);
-      if (asks && !await confirm(`Set the policy ${name}?`, "Set it", effect)) return "Cancelled. Nothing was changed.";
-      await send(values);
-      fill(preview);
-      done();
-      return `Policy ${name} is set.`;
-    },
-    others: [["Preview", async (values) => {
-      const asked = edits;
-      const effect = await dryRun((query) => send(values, query));
-      if (effect instanceof Error) throw effect;
-      if (asked === edits) fill(preview, effectView(effect));
-      preview.scrollIntoView({ block: "nearest" });
-      return "";
-    }]],
-  });
   let edits = 0;
-  element.addEventListener("input", () => {
+  const send = ({ vhost, name, ...policy }, write) => (query = "") => write(`${kind}/${path(vhost, name)}${query}`, policy);
+  async function submit(typed, write) {
+    const values = { ...typed, ...target };
+    const effect = await dryRun(send(values, write));
+    const asks = effect instanceof Error || needsConsent(effect);
+    if (asks && !await sure(withEffect(`Set the policy ${values.name} in ${values.vhost}?`, effect), "Set it")) return "Cancelled. Nothing was changed.";
+    await send(values, write)();
+    fill(preview);
+    done();
+    return `Policy ${values.name} is set.`;
+  }
+  async function showPreview(typed, write) {
+    const asked = edits;
+    const effect = await dryRun(send({ ...typed, ...target }, write));
+    if (effect instanceof Error) throw effect;
+    if (asked === edits) fill(preview, effectView(effect));
+    preview.firstChild?.firstChild.scrollIntoView({ block: "nearest" });
+    return "";
+  }
+  function onInput() {
     edits += 1;
     fill(preview);
+  }
+  return { preview, submit, showPreview, onInput };
+}
+
+function policyFields(kind) {
+  const targets = ["queues", "classic_queues", "quorum_queues", "streams"];
+  return [
+    { name: "pattern", label: "Pattern", hint: "A regular expression that matches names" },
+    { name: "apply-to", label: "Applies to", type: "select", options: kind === "policies" ? ["all", ...targets, "exchanges"] : targets },
+    { name: "priority", label: "Priority", type: "number", value: 0 },
+    { name: "definition", label: "Definition", type: "json", hint: "JSON, or one key = value per line", known: kind === "policies" ? KNOWN : KNOWN_TO_OPERATORS },
+  ];
+}
+
+function addForm(kind, note) {
+  const { preview, submit, showPreview, onInput } = policyActions(kind, {}, again);
+  const adding = (run) => (values) => run(values, (where, body) => create(where, body, `The policy ${values.name} in ${values.vhost}`));
+  const [pattern, ...rest] = policyFields(kind);
+  const element = form({
+    title: `Add ${note}`, verb: "Add policy", footer: preview, submit: adding(submit), others: [["Preview", adding(showPreview)]],
+    fields: [vhostField(), { name: "name", label: "Name", required: true }, { ...pattern, required: true }, ...rest],
   });
+  element.addEventListener("input", onInput);
   return element;
 }
 
-const keyOf = (p) => `${encodeURIComponent(p.vhost)}/${p.name}`;
+function editor(kind, { vhost, name, pattern }, shared, close) {
+  const { preview, submit, showPreview, onInput } = policyActions(kind, { vhost, name }, close);
+  const editing = (run) => (values, { put }) => run(values, put);
+  const [first, ...rest] = policyFields(kind);
+  const made = editForm({
+    ...shared, verb: "Save policy", footer: preview, submit: editing(submit), others: [["Preview", editing(showPreview)]],
+    fields: [{ ...first, required: pattern !== "" }, ...rest], where: () => `${kind}/${path(vhost, name)}`, toValues: (policy) => policy,
+  });
+  made.element.addEventListener("input", onInput);
+  return made;
+}
 
 function section(kind, title, note, search) {
-  const list = h("section");
-  const changes = administers() || session.user.tags.includes("policymaker");
-  const add = policyForm(kind, undefined, { title: `Add or change ${note}`, verb: "Set policy", done: again });
-  const address = options(kind);
-  let all = [];
-  /** The open editor stays the same element, whatever a refresh brings. */
-  let editor = null;
-  const edit = (p) => {
-    address.set({ edit: p && keyOf(p) });
-    editor = null;
-    draw();
-    editor?.querySelector("input").focus();
-  };
-  const remove = async (p) => {
-    await attempt(async () => {
-      const where = `${kind}/${path(p.vhost, p.name)}`;
-      const effect = await dryRun((query) => del(where + query));
-      if (!await confirm(`Clear the policy ${p.name}?`, "Clear it", effect)) return "Cancelled. Nothing was changed.";
-      await del(where);
-      return "Cleared.";
-    }, (said) => said);
-    again();
-  };
-  function draw() {
-    const edited = changes && all.find((p) => keyOf(p) === address.get("edit"));
-    const columns = [
-      { name: "Virtual host", cell: (p) => p.vhost },
-      { name: "Name", cell: (p) => h("span", { "data-key": keyOf(p) }, p.name) },
-      { name: "Pattern", class: "wrap", cell: (p) => h("code", {}, p.pattern) },
-      { name: "Applies to", cell: (p) => p["apply-to"] },
-      { name: "Definition", class: "wrap", cell: (p) => oneLine(p.definition) },
-      { name: "Priority", number: true, cell: (p) => p.priority },
-      { name: "", class: "name", cell: (p) => changes && [
-        h("button", { type: "button", "data-key": "edit", "aria-expanded": String(p === edited), onclick: () => edit(p !== edited && p) }, "Edit"), " ",
-        h("button.danger", { type: "button", "data-key": "clear", onclick: () => remove(p) }, "Clear")] },
-    ];
-    const text = search.value.toLowerCase();
-    const matches = all.filter((p) => p === edited || `${p.name} ${p.pattern} ${oneLine(p.definition)}`.toLowerCase().includes(text));
-    fill(list, plainTable(title, columns, matches, (p) =>
-      p === edited && h("tr.editor", { "data-key": `editor ${keyOf(p)}` }, h("td.slot", { colspan: columns.length }))));
-    if (!edited) return;
-    editor ??= policyForm(kind, edited, {
-      verb: "Save policy", extra: h("button", { type: "button", onclick: () => edit(null) }, "Cancel"),
-      done: () => { edit(null); again(); },
+  const table = editableTable(kind, (...row) => editor(kind, ...row));
+  const remove = (p) => {
+    let clear;
+    return confirmAndRun({
+      ask: async () => {
+        const where = `${kind}/${path(p.vhost, p.name)}`;
+        const { condition } = await read(where);
+        clear = (query = "") => delIf(where + query, condition);
+        return withEffect(`Clear the policy ${p.name} in ${p.vhost}?`, await dryRun(clear));
+      },
+      verb: "Clear it",
+      run: () => clear().then(() => `Cleared the policy ${p.name}.`),
     });
-    editor.dataset.key = `${kind} ${keyOf(edited)}`;
-    const slot = list.querySelector(".slot");
-    if (editor.parentNode !== slot) slot.append(editor);
-  }
+  };
+  const columns = [
+    { name: "Virtual host", cell: (p) => p.vhost },
+    { name: "Name", class: "wrap", cell: (p) => h("span", { "data-key": rowKey(p) }, p.name) },
+    { name: "Pattern", class: "wrap", cell: (p) => h("code", {}, p.pattern) },
+    { name: "Applies to", cell: (p) => p["apply-to"] },
+    { name: "Definition", class: "wrap", cell: (p) => oneLine(p.definition) },
+    { name: "Priority", number: true, cell: (p) => p.priority },
+    { name: "", class: "name", cell: (p) => makesPolicies() && [
+      table.button(p), " ", h("button.danger", { type: "button", "data-key": "clear", onclick: () => remove(p) }, "Clear")] },
+  ];
   async function refresh() {
-    all = await get(inVhost(kind));
-    draw();
+    const all = await get(inVhost(kind));
+    table.draw(title, columns, all.filter((p) => table.isEdited(p) || hasWords(`${p.name} ${p.pattern} ${oneLine(p.definition)}`, search.value)));
   }
-  return { element: h("div", {}, list, changes && add), refresh };
+  return { element: h("div", {}, table.element, makesPolicies() && addForm(kind, note)), refresh };
 }
 
 /** With a name, it opens that policy's editor, as RabbitMQ's address of a policy does. */
 export function policies(vhost, name) {
   if (name !== undefined) {
     history.replaceState(history.state, "", location.hash.replace(/^[^?]*/, "#/policies"));
-    options("policies").set({ edit: keyOf({ vhost, name }) });
+    options("policies").set({ edit: rowKey({ vhost, name }) });
   }
   const search = searchField("search-policies", "Filter policies", again);
   const users = section("policies", "Policies", "a policy", search.input);

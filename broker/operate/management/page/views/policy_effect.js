@@ -12,10 +12,12 @@ import { plainTable } from "../table.js";
  * The lists are bounded, and `totals` counts everything.
  * @typedef {object} Effect
  * @property {{name: string, policy_before: ?string, policy_after: ?string}[]} queues
+ * @property {Effect["queues"]} [exchanges]
+ * @property {string[]} [unknown_nodes] The names in `ha-params` that no member has.
  * @property {{queue: string, from: string[], to: string[], bytes: number, waits_for: ?string}[]} moves
  * @property {{name: string, bytes_needed: number, bytes_available?: number, reachable?: boolean}[]} nodes
  * @property {{queue: string, messages: number, bytes: number, reason: string, dead_lettered?: boolean, estimated?: boolean}[]} drops
- * @property {{queues: number, moves: number, dropped_messages: number, uncounted_queues?: number}} totals
+ * @property {{queues: number, exchanges?: number, moves: number, dropped_messages: number, uncounted_queues?: number}} totals
  */
 
 /** @param {?string} name */
@@ -27,6 +29,7 @@ const QUEUES = [
   { name: "Policy now", cell: (queue) => orNone(queue.policy_before) },
   { name: "Policy afterwards", cell: (queue) => orNone(queue.policy_after) },
 ];
+const EXCHANGES = [{ ...QUEUES[0], name: "Exchange" }, ...QUEUES.slice(1)];
 /** @type {Columns<Effect["moves"][number]>} */
 const MOVES = [
   { name: "Queue", class: "wrap", cell: (move) => move.queue },
@@ -56,16 +59,20 @@ function table(caption, columns, rows, total = rows.length) {
 }
 
 /** @param {Effect} effect */
-export const needsConsent = ({ totals }) => totals.dropped_messages > 0 || totals.moves > 0 || Boolean(totals.uncounted_queues);
+export const needsConsent = ({ totals, unknown_nodes: unknown }) =>
+  totals.dropped_messages > 0 || totals.moves > 0 || Boolean(totals.uncounted_queues) || Boolean(unknown?.length);
 
 /** @param {Effect} effect */
-export function effectView({ queues, moves, nodes, drops, totals }) {
+export function effectView({ queues, exchanges = [], unknown_nodes: unknown = [], moves, nodes, drops, totals }) {
+  const affected = counted(totals.queues, "queue") + (totals.exchanges ? ` and ${counted(totals.exchanges, "exchange")}` : "");
   return h(".effect", {},
-    h("p", {}, `This affects ${counted(totals.queues, "queue")}, moves ${count(totals.moves)}, and `,
+    h("p", {}, `This affects ${affected}, moves ${count(totals.moves)}, and `,
       h(totals.dropped_messages > 0 ? "b.bad" : "span", {}, `drops ${counted(totals.dropped_messages, "message")}`), "."),
+    unknown.length > 0 && h("p.bad", {}, `The cluster has no node named ${unknown.join(", ")}. Check ha-params; other nodes would get the replicas.`),
     totals.uncounted_queues ? h("p.warn", {}, `These figures leave out ${counted(totals.uncounted_queues, "queue")} that could not be counted.`) : null,
     table("Dropped messages", DROPS, drops),
     table("Moves", MOVES, moves, totals.moves),
     totals.moves > 0 && table("Disk space for the moves", NODES, nodes),
-    table("Affected queues", QUEUES, queues, totals.queues));
+    table("Affected queues", QUEUES, queues, totals.queues),
+    table("Affected exchanges", EXCHANGES, exchanges, totals.exchanges));
 }

@@ -1,5 +1,6 @@
-import { h, facts, fill, sure, attempt, tell } from "../dom.js";
-import { get, put, post, del, path, view } from "../api.js";
+import { h, facts, fill, attempt, tell } from "../dom.js";
+import { confirmAndRun, question } from "../action.js";
+import { create, get, put, del, path, view } from "../api.js";
 import { chart, points } from "../chart.js";
 import { pagedTable, plainTable } from "../table.js";
 import { deliverySettings } from "../features.js";
@@ -9,15 +10,17 @@ import { inVhost, refresh as again, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { localTable } from "../list.js";
 import { tabs } from "../tabs.js";
-import { bulkActions, columnMenu } from "./bulk.js";
+import { bulkActions, columnMenu, deletionLoss, purgeLoss } from "./bulk.js";
+import { getForm } from "./get.js";
 import { keysPanel } from "./keys.js";
-import { messageDetails, unackedPanel } from "./message.js";
+import { unackedPanel } from "./message.js";
+import { publishForm } from "./publish.js";
 import { messagesPanel } from "./search.js";
 import { accountView } from "./account.js";
 import { activityPanel } from "./activity.js";
 import { streamClients } from "./streams.js";
 import { deduplicationTable } from "./deduplication.js";
-import { bindingTable, features, fromSource, publishForm, vhostField } from "./exchanges.js";
+import { addBinding, bindingTable, features, fromSource, vhostField } from "./exchanges.js";
 
 const link = (q) => h("a", { href: view("queues", q.vhost, q.name), "data-key": `${q.vhost}/${q.name}` }, q.name);
 
@@ -61,54 +64,21 @@ export function queues() {
     fields: [
       vhostField(),
       { name: "name", label: "Name", required: true },
-      { name: "type", label: "Type", type: "select", options: [["classic", "classic"], ["quorum", "quorum"], ["stream", "stream"]] },
+      { name: "type", label: "Type", type: "select", options: [["", "the virtual host's default"], "classic", "quorum", "stream"] },
       { name: "durable", label: "Durable", type: "checkbox", value: true },
       { name: "auto_delete", label: "Auto-delete", type: "checkbox" },
       { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value per line: x-message-ttl, x-expires, x-max-length, x-max-priority, x-dead-letter-exchange, x-single-active-consumer, …", known: deliverySettings("x-") },
     ],
     submit: async ({ vhost, name, type, ...rest }) => {
-      if (type !== "classic") rest.arguments["x-queue-type"] = type;
-      await put(`queues/${path(vhost, name)}`, rest);
+      const where = `queues/${path(vhost, name)}`;
+      if (type && (rest.arguments["x-queue-type"] ??= type) !== type) throw new Error("The argument x-queue-type differs from the field Type. Nothing was added.");
+      await create(where, rest, `The queue ${name} in ${vhost}`);
       again();
-      return `Queue ${name} was added.`;
+      const made = await get(`${where}?columns=type&disable_stats=true`).catch(() => null);
+      return `Queue ${name} was added${made ? `, with the type ${made.type}` : ""}.`;
     },
   });
   return { element: h(".dense.queues", {}, bulk.failures, table.element, add), refresh: table.refresh };
-}
-
-function getForm(where) {
-  const shown = h("div", { "aria-live": "polite" });
-  const asking = form({
-    verb: "Get messages",
-    fields: [
-      { name: "ackmode", label: "Mode", type: "select", options: [
-        ["peek", "Peek: change nothing"], ["ack_requeue_true", "Requeue as redelivered"], ["ack_requeue_false", "Acknowledge and remove"],
-        ["reject_requeue_true", "Reject and requeue"], ["reject_requeue_false", "Reject: dead-letter or drop"]] },
-      { name: "position", label: "Peek from position", type: "number", value: 1, min: 1 },
-      { name: "count", label: "Number of messages", type: "number", value: 1, min: 1, required: true },
-      { name: "encoding", label: "Encoding", type: "select", options: [["auto", "Text, or Base64 if binary"], ["base64", "Base64"]] },
-      { name: "truncate", label: "Maximum bytes of a body", type: "number", value: 50000, min: 1 },
-    ],
-    submit: async ({ position = 1, ...values }) => {
-      const { ackmode, ...rest } = values;
-      if (ackmode.endsWith("false") && !await sure(`Remove up to ${counted(values.count, "message")} from the queue?`, "Remove")) return "Cancelled.";
-      const given = Object.entries({ position, ...rest }).filter(([, value]) => value !== undefined);
-      const first = ackmode === "peek" ? position : 1;
-      const got = ackmode === "peek"
-        ? await get(`${where}/peek?${new URLSearchParams(given)}`)
-        : await post(`${where}/get`, values);
-      shown.replaceChildren(...got.map((message, i) => h("section.message", {}, h("h2", {}, `Message ${count(first + i)}`),
-        messageDetails({ ...message, truncated: message.payload_bytes > values.truncate }))));
-      again();
-      if (got.length) return `Showing ${counted(got.length, "message")}.`;
-      const q = await get(where);
-      if (q.messages === 0) return "The queue is empty.";
-      if (q.paused && ackmode !== "peek") return "The queue is paused. Peek at its messages, or resume it.";
-      if (q.messages_ready && ackmode !== "peek") return "No message can be delivered now. A key limit or a delivery rate may hold them back; peek to see them.";
-      return `There is no message at position ${count(first)}. The queue has ${counted(q.messages_ready, "ready message")}.`;
-    },
-  });
-  return h("details.card", {}, h("summary", {}, "Get messages"), asking, shown);
 }
 
 /** What a mirror has of a queue on its disk. Entries are of the log that the queue shares with others of its group. */
@@ -155,16 +125,23 @@ export function queue(vhost, name) {
   } }, "Pause deliveries");
   const depth = chart("Messages", (v) => count(Math.round(v)));
   const rates = chart("Rates", rate);
-  const purge = async () => {
-    if (!await sure(`Delete all ready messages in ${name}?`, "Purge it")) return;
-    await attempt(() => del(`${where}/contents`), "Purged.");
-    again();
-  };
-  const remove = async () => {
-    if (!await sure(`Delete the queue ${name} with all its messages?`, "Delete it")) return;
-    const gone = await attempt(async () => { await del(where); return true; }, "Deleted.");
-    if (gone) location.hash = "#/queues";
-  };
+  const messages = messagesPanel(where, `the queue ${name} in ${vhost}`);
+  const getting = getForm(where);
+  const purge = () => confirmAndRun({
+    ask: async () => question(`Purge the queue ${name} in ${vhost}?`, [purgeLoss([await get(where)])]),
+    verb: "Purge it",
+    run: async () => {
+      await del(`${where}/contents`);
+      messages.invalidate();
+      return `Purged the queue ${name}.`;
+    },
+  });
+  const purging = h("button.danger", { type: "button", onclick: purge }, "Purge queue");
+  const remove = () => confirmAndRun({
+    ask: async () => question(`Delete the queue ${name} in ${vhost}?`, [deletionLoss([await get(where)])]),
+    verb: "Delete it", next: "#/queues",
+    run: () => del(where).then(() => `Deleted the queue ${name}.`),
+  });
   const bind = form({
     title: "Bind this queue to an exchange", verb: "Bind",
     fields: [
@@ -172,25 +149,20 @@ export function queue(vhost, name) {
       { name: "routing_key", label: "Routing key" },
       { name: "arguments", label: "Arguments", type: "json" },
     ],
-    submit: async ({ source, ...rest }) => {
-      await post(`bindings/${path(vhost)}/e/${path(source)}/q/${path(name)}`, rest);
-      again();
-      return "Bound.";
-    },
+    submit: ({ source, ...rest }) => addBinding(vhost, source, "q", name, rest),
   });
   const panels = tabs({
     Overview: { element: h("div", {}, rangeBar(again), h(".charts", {}, depth.element, rates.element), clients.element, about, account, mirrors) },
-    Messages: messagesPanel(where),
+    Messages: messages,
     Unacknowledged: unackedPanel(where),
     Consumers: consumers,
     Activity: activityPanel(where),
     Keys: keysPanel(where),
     Bindings: { element: h(".dense", {}, bind, bound.element), refresh: bound.refresh },
-    "Publish and get": { element: h("div", {}, publishForm(vhost, "", name), getForm(where)) },
+    "Publish and get": { element: h("div", {}, publishForm(vhost, "", name), getting.element) },
   }, again);
   const element = h("div", {},
-    h(".bar", {}, headline, pause,
-      h("button.danger", { type: "button", onclick: purge }, "Purge queue"),
+    h(".bar", {}, headline, pause, purging,
       h("button.danger", { type: "button", onclick: remove }, "Delete queue")),
     panels.element);
   async function refresh() {
@@ -198,6 +170,10 @@ export function queue(vhost, name) {
     const [q] = await Promise.all([get(`${where}?${window}&client_names=true`), panels.refresh()]);
     latest = q;
     pause.disabled = false;
+    pause.hidden = q.exclusive;
+    purging.hidden = q.type === "stream";
+    if (q.type === "stream") getting.offerOnlyPeek();
+    messages.setQueue(q);
     tell(pause, q.paused ? "Resume deliveries" : "Pause deliveries");
     fill(headline, state(q), q.messages !== undefined && ` · ${counted(q.messages, "message")} · ${counted(q.consumers, "consumer")}`,
       oldest(q) && ` · oldest message: ${oldest(q)}`);

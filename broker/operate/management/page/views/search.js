@@ -42,8 +42,11 @@ const FILTERS = [
   ["reason", "Death reason", "rejected", String],
 ];
 
-/** @param {string} where The queue's path in the API. */
-export function messagesPanel(where) {
+/**
+ * @param {string} where The queue's path in the API.
+ * @param {string} queue Names the queue in a question.
+ */
+export function messagesPanel(where, queue) {
   const address = options("find");
   const inputs = Object.fromEntries(FILTERS.map(([key, , placeholder]) => [key, h("input", { id: `find-${key}`, placeholder, autocomplete: "off", value: address.get(key) })]));
   const readFilter = () => Object.fromEntries(FILTERS.filter(([key]) => inputs[key].value).map(([key, , , parse]) => [key, parse(inputs[key].value)]));
@@ -60,9 +63,14 @@ export function messagesPanel(where) {
   const position = h("span.quiet");
   const previous = h("button", { type: "button", disabled: true, onclick: () => search(page - 1) }, "Previous");
   const next = h("button", { type: "button", disabled: true, onclick: () => search(page + 1) }, "Next");
-  const rows = selection((/** @type {Message} */ it) => it.id, (it) => `message ${it.id}`, (selected) =>
-    actions.setScope(selected.length ? counted(selected.length, "selected message") : Object.keys(filter).length ? "all matches" : "all messages"));
-  const actions = actionsPanel(where, target, () => { rows.clear(); summary.element.hidden = true; search(0); });
+  const rows = selection((/** @type {Message} */ it) => it.id, (it) => `message ${it.id}`, (visible, ids) => {
+    const hidden = ids.length > visible.length ? `, ${count(ids.length - visible.length)} of them not on this page` : "";
+    const unselected = Object.keys(filter).length ? "all matches" : "all messages";
+    actions.setScope(ids.length ? counted(ids.length, "selected message") + hidden : unselected);
+    deselect.hidden = ids.length === 0;
+  }, true);
+  const deselect = h("button", { type: "button", hidden: true, onclick: () => rows.clear() }, "Clear the selection");
+  const actions = actionsPanel(where, queue, target, () => { rows.clear(); summary.element.hidden = true; search(0); });
   const summary = localTable("Messages by origin and reason", [
     { name: "Died in", cell: (/** @type {Group} */ it) => it.origin === null ? "(not dead-lettered)" : h("button.link", { type: "button", onclick: () => narrow(it) }, it.origin) },
     { name: "Reason", cell: (it) => it.reason },
@@ -74,7 +82,7 @@ export function messagesPanel(where) {
 
   /** @returns {object} The filter for an action. */
   function target() {
-    const ids = rows.selected().map((it) => it.id);
+    const ids = rows.keys();
     if (ids.length) return { ids };
     if (JSON.stringify(readFilter()) !== JSON.stringify(filter)) throw new Error("The filter has changed. Search first, to see what it matches.");
     return filter;
@@ -154,12 +162,19 @@ export function messagesPanel(where) {
   const form = h("form.card", { "aria-label": "Search", onsubmit: (/** @type {Event} */ event) => { event.preventDefault(); search(0); } },
     h(".filters", {}, FILTERS.map(([key, label]) => h(".field", {}, h("label", { for: `find-${key}` }, label), inputs[key]))),
     h(".bar", {}, h("button.main", { type: "submit" }, "Search"), h("button", { type: "button", onclick: summarise }, "Summarise"),
-      h(".grow", {}, status.element), previous, next, position));
-  let isFirst = true;
+      h(".grow", {}, status.element), deselect, previous, next, position));
+  /** @type {number | null} The page to read at the next refresh. */
+  let due = page;
   function refresh() {
-    if (isFirst) search(page);
-    isFirst = false;
+    if (due !== null) search(due);
+    due = null;
     return actions.refresh();
   }
-  return { element: h("div", {}, form, summary.element, actions.element, h("section.dense", {}, results), actions.history), refresh };
+
+  /** The queue's messages may have changed since the last search. */
+  function invalidate() {
+    due = 0;
+    summary.element.hidden = true;
+  }
+  return { element: h("div", {}, form, summary.element, actions.element, h("section.dense", {}, results), actions.history), refresh, invalidate, setQueue: actions.setQueue };
 }

@@ -1,4 +1,5 @@
-import { h, fill, attempt, offer, sure } from "../dom.js";
+import { h, fill, attempt, offer, warning } from "../dom.js";
+import { confirmAndRun, question } from "../action.js";
 import { get, put, del, path, text } from "../api.js";
 import { plainTable } from "../table.js";
 import { form } from "../form.js";
@@ -21,20 +22,40 @@ export function tracing() {
       { name: "pattern", label: "Pattern", value: "#", required: true, hint: PATTERN, wide: true },
     ],
     submit: async ({ vhost, name, ...rest }) => {
+      // Traces of one name would share their file, even across virtual hosts.
+      const same = (await get("traces")).find((t) => t.name === name);
+      if (same) throw new Error(`The trace ${name} exists already in ${same.vhost}. Nothing was changed.`);
       await put(`traces/${path(vhost, name)}`, rest);
       again();
       return `Trace ${name} has started.`;
     },
   });
+  const end = (t) => del(`traces/node/${path(t.node, t.vhost, t.name)}`);
+  const writes = (t, f) => f.node === t.node && f.name === `${t.name}.log`;
   const stop = async (t) => {
-    await attempt(() => del(`traces/${path(t.vhost, t.name)}`), "The trace has ended. Its file is kept.");
+    await attempt(async () => {
+      await end(t);
+      const hasFile = (await get("trace-files")).some((f) => writes(t, f));
+      return hasFile ? `The trace ${t.name} has ended. Its file is kept.` : warning(`The trace ${t.name} has ended. Its file was deleted earlier.`);
+    }, (said) => said);
     again();
   };
-  const save = (f) => attempt(async () => offer(f.name, await text(`trace-files/${path(f.name)}`), "text/plain"));
-  const remove = async (f) => {
-    if (!await sure(`Delete the file ${f.name}?`, "Delete it")) return;
-    await attempt(() => del(`trace-files/${path(f.name)}`), "Deleted.");
-    again();
+  const fileOf = (f) => `trace-files/node/${path(f.node, f.name)}`;
+  const save = (f) => attempt(async () => offer(f.name, await text(fileOf(f)), "text/plain"));
+  const remove = (f) => {
+    let writers;
+    return confirmAndRun({
+      ask: async () => {
+        writers = (await get("traces")).filter((t) => writes(t, f));
+        return question(`Delete the file ${f.name} on ${f.node}?`, [`Its records are lost.`, writers.length > 0 && `This also stops the trace ${writers[0].name}, which writes to it.`]);
+      },
+      verb: "Delete it",
+      run: async () => {
+        await Promise.all(writers.map(end));
+        await del(fileOf(f));
+        return `Deleted the file ${f.name}${writers.length ? ", and stopped its trace" : ""}.`;
+      },
+    });
   };
   async function refresh() {
     const [running, written] = await Promise.all([get("traces"), get("trace-files")]);
@@ -43,13 +64,14 @@ export function tracing() {
       { name: "Name", cell: (t) => t.name },
       { name: "Pattern", cell: (t) => h("code", {}, t.pattern) },
       { name: "Format", cell: (t) => t.format },
-      { name: "", cell: (t) => h("button.danger", { type: "button", "data-key": `stop-${t.vhost}-${t.name}`, onclick: () => stop(t) }, "Stop") },
+      { name: "", cell: (t) => h("button.danger", { type: "button", "data-key": `stop-${t.node}-${t.vhost}-${t.name}`, onclick: () => stop(t) }, "Stop") },
     ], running));
     fill(files, plainTable("Files", [
       { name: "Name", cell: (f) => f.name },
+      { name: "Node", cell: (f) => f.node },
       { name: "Size", number: true, cell: (f) => bytes(f.size) },
       { name: "", cell: (f) => [
-        h("button", { type: "button", "data-key": `save-${f.name}`, onclick: () => save(f) }, "Download"), " ",
+        h("button", { type: "button", "data-key": `save-${f.node}-${f.name}`, onclick: () => save(f) }, "Download"), " ",
         h("button.danger", { type: "button", "data-key": `delete-${f.name}`, onclick: () => remove(f) }, "Delete")] },
     ], written));
   }
