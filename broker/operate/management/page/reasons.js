@@ -29,6 +29,7 @@ const REWRITES = [
   [/\[(\{.*\})\] are not recognised policy settings/s, (all, pairs) => `A policy of this kind cannot have ${keysOf(pairs)}`],
   [/Unrecognised terms \[(\{.*\})\] in .*/, (all, pairs) => `Unknown settings: ${keysOf(pairs)}`],
   [/\{(?:error,\s*)?\{?([a-z]+(?:_[a-z]+)+),\s*\{?(.*?)\}+/g, (all, code, detail) => `${code.replaceAll("_", " ")}: ${detail}`],
+  [/(?<=': )(invalid|no|not)(_[a-z]+)+$/, (code) => code.replaceAll("_", " ")],
   [/with --allow-drops \(allow_drops in the HTTP API\)/, 'in the field "If full"'],
   [/, or add \?force=true$/, ": choose “all” at the top"],
 ];

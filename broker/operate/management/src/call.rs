@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_config::ApiStatistics;
 use leveret_stats::{INTERVAL_MS, Range, Ranges, Window};
-use leveret_topology::{Expectation, Topology, VHost};
+use leveret_topology::{Command, Expectation, HashingAlgorithm, Topology, VHost};
 use parking_lot::{Mutex, RwLockReadGuard};
 use serde_json::{Map, Value};
 use tokio::runtime::Handle;
@@ -17,8 +17,8 @@ use crate::conditions::Condition;
 use crate::json;
 use crate::list::{Columns, View};
 use crate::login::Caller;
-use crate::operations::Operations;
 use crate::operations::vhosts::VhostHandle;
+use crate::operations::{Backend, OperationError, Operations};
 use crate::reply::{Failure, Reply, Result};
 
 /// An authorized request. Handlers run on a blocking thread.
@@ -274,5 +274,30 @@ impl Call {
                 "the node is stopping",
             ))
         })
+    }
+}
+
+/// The backend of an HTTP request. Its first command carries the request's condition.
+impl Backend for &Call {
+    fn topology(&self) -> RwLockReadGuard<'_, Topology> {
+        self.api.metadata.topology()
+    }
+
+    fn commit(&self, command: Command) -> Result<(), OperationError> {
+        let expectation = self.expectation.lock().take();
+        match self.api.metadata.commit(&command, expectation.as_ref()) {
+            Err(refusal) if expectation.is_some() && refusal.reply_code == Expectation::UNMET => {
+                Err(OperationError::Changed(refusal))
+            }
+            other => Ok(other?),
+        }
+    }
+
+    fn check_password(&self, password: &str) -> Result<(), String> {
+        self.api.metadata.check_password(password)
+    }
+
+    fn password_hashing(&self) -> HashingAlgorithm {
+        self.api.metadata.password_hashing()
     }
 }

@@ -4,9 +4,9 @@ import { confirmAndRun, question } from "../action.js";
 import { changePassword, create, del, get, path, view } from "../api.js";
 import { fill, h, sure, warning } from "../dom.js";
 import { editForm } from "../edit.js";
-import { form } from "../form.js";
+import { form, setText } from "../form.js";
 import { count } from "../format.js";
-import { isOwnUser, reenter, refresh as again } from "../main.js";
+import { isOwnUser, reenter, refresh as again, session } from "../main.js";
 import { pagedTable, plainTable } from "../table.js";
 import { vhostField } from "./exchanges.js";
 
@@ -165,6 +165,10 @@ export function user(name) {
   const inVhost = { name: "Virtual host", cell: (/** @type {Grant} */ grant) => grant.vhost };
   async function refresh() {
     const found = await Promise.all([get(where), get(`${where}/permissions`), get(`${where}/topic-permissions`)]);
+    const choice = allow.element.querySelector("select");
+    const grants = /** @type {Grant[]} */ (found[1]).map((grant) => grant.vhost);
+    // The form opens with permissions that the user has, unless a virtual host is chosen at the top.
+    if (!current && !session.vhost && grants.length > 0 && choice.selectedIndex === 0) setText(choice, grants[0]);
     [current, permissions, topics] = found;
     for (const editor of [login, allow, allowTopics]) editor.update();
     fill(list, h("p", {}, "Tags: ", found[0].tags.length ? badges(found[0].tags) : "none"),

@@ -13,11 +13,10 @@ pub(crate) mod super_streams;
 pub(crate) mod users;
 pub(crate) mod vhosts;
 
-use leveret_topology::{Command, Expectation, HashingAlgorithm, Name, Topology};
+use leveret_topology::{Command, HashingAlgorithm, Name, Topology};
 use parking_lot::RwLockReadGuard;
 use serde_json::{Map, Value, json};
 
-use crate::call::Call;
 use crate::subjects::Metadata;
 pub use error::OperationError;
 
@@ -36,31 +35,6 @@ pub trait Backend: Copy {
     fn check_password(&self, password: &str) -> std::result::Result<(), String>;
     /// The hash function of new passwords.
     fn password_hashing(&self) -> HashingAlgorithm;
-}
-
-/// The backend of an HTTP request. Its first command carries the request's condition.
-impl Backend for &Call {
-    fn topology(&self) -> RwLockReadGuard<'_, Topology> {
-        self.api.metadata.topology()
-    }
-
-    fn commit(&self, command: Command) -> Result {
-        let expectation = self.expectation.lock().take();
-        match self.api.metadata.commit(&command, expectation.as_ref()) {
-            Err(refusal) if expectation.is_some() && refusal.reply_code == Expectation::UNMET => {
-                Err(OperationError::Changed(refusal))
-            }
-            other => Ok(other?),
-        }
-    }
-
-    fn check_password(&self, password: &str) -> std::result::Result<(), String> {
-        self.api.metadata.check_password(password)
-    }
-
-    fn password_hashing(&self) -> HashingAlgorithm {
-        self.api.metadata.password_hashing()
-    }
 }
 
 /// The backend of work that outlasts a request, such as a trace.
