@@ -22,6 +22,7 @@ const VERSION_8: &[&str] = &[
 ];
 
 const VERSION_10: &[&str] = &[
+    r#"{"v":1,"command":{"Expect":{"object":{"Policy":["/","p"]},"digest":7}}}"#,
     r#"{"v":1,"command":{"SetGlobalParameter":{"name":"internal_standalone_version","value":10}}}"#,
     r#"{"v":1,"command":{"SetParameter":{"vhost":"/","component":"internal_session","name":"client","value":[5,{"End":"00000000000000000000000000000007"}]}}}"#,
 ];
@@ -63,7 +64,7 @@ fn every_variant_has_a_captured_sample() {
     let commands = || entries().map(decode);
     assert_all_variants! { commands(), Command:
         DeclareExchange DeleteExchange Bind Unbind DeclareQueue DeleteQueue CloseConnection PutVhost
-        SetCallView PauseLink ResumeLink ChangeTask DeclareSuperStream
+        SetCallView Expect PauseLink ResumeLink ChangeTask DeclareSuperStream
         DeleteVhost SetVhostLimits PutUser DeleteUser SetUserLimits SetPermissions ClearPermissions
         SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter
         SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode
