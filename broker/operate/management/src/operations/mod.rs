@@ -37,14 +37,14 @@ pub trait Backend: Copy {
     fn password_hashing(&self) -> HashingAlgorithm;
 }
 
-/// The backend of the HTTP API.
+/// The backend of work that outlasts a request, such as a trace.
 impl Backend for &dyn Metadata {
     fn topology(&self) -> RwLockReadGuard<'_, Topology> {
         Metadata::topology(*self)
     }
 
     fn commit(&self, command: Command) -> Result {
-        Ok(Metadata::commit(*self, &command)?)
+        Ok(Metadata::commit(*self, &command, None)?)
     }
 
     fn check_password(&self, password: &str) -> std::result::Result<(), String> {
