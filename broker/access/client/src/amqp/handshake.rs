@@ -1,5 +1,6 @@
 //! The connection handshake: protocol header, login, tuning, virtual host and channel.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use leveret_host::net::TcpStream;
@@ -11,7 +12,7 @@ use leveret_protocol::method::{
 use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
 use tokio::time::timeout;
 
-use super::uri::{Mechanism, Uri};
+use super::uri::{Mechanism, NO_LOOPBACK, Uri};
 use super::{Client, Closed, FRAME_MAX, Wire, short};
 use crate::tls;
 
@@ -48,6 +49,17 @@ pub(crate) async fn dial(uri: &Uri) -> Result<Box<dyn Wire>, Closed> {
     let host = uri.host.as_deref().unwrap_or("127.0.0.1");
     let stream = TcpStream::connect_to_host(host, uri.port).await;
     let stream = stream.map_err(|why| lost(uri, why))?;
+    // The socket decides, because any name can resolve to a loopback address.
+    let ends = [stream.local_addr(), stream.peer_addr()];
+    let is_remote = |end: &SocketAddr| !end.ip().to_canonical().is_loopback();
+    if !uri.allows_loopback && !ends.iter().all(|end| end.as_ref().is_ok_and(is_remote)) {
+        let why = format!(
+            "the host is a loopback address, which `{NO_LOOPBACK}` forbids; only an administrator's \
+             link may log in as a local client. Use amqp:// without a host, or a user that may \
+             connect from other hosts"
+        );
+        return Err(lost(uri, why));
+    }
     // Failing to disable Nagle's algorithm only costs latency.
     let _ = stream.configure(|socket| socket.set_tcp_nodelay(true));
     let Some(options) = &uri.tls else {

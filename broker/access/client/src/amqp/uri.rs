@@ -3,7 +3,7 @@
 //! A URI without a host means the local broker. The parameters are `heartbeat` (seconds),
 //! `connection_timeout` (milliseconds), `channel_max`, `frame_max`, `auth_mechanism` (`plain`,
 //! `amqplain` or `external`; may be repeated) and, for `amqps`, those of [`TlsOptions`]. As in
-//! RabbitMQ, other parameters are accepted and ignored.
+//! RabbitMQ, other parameters are accepted and ignored. Only [`NO_LOOPBACK`] is Leveret's own.
 
 use std::time::Duration;
 
@@ -21,6 +21,10 @@ const HEARTBEAT_S: u16 = 10;
 
 /// The default virtual host.
 pub const VHOST: &str = "/";
+
+/// The parameter that keeps a connection from using a loopback address, whatever its value. The
+/// server then never takes the client for a local one.
+pub const NO_LOOPBACK: &str = "no_loopback";
 
 /// A SASL mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +75,8 @@ pub struct Uri {
     pub channel_max: u16,
     /// SASL mechanisms in order of preference; empty means PLAIN, then AMQPLAIN.
     pub mechanisms: Vec<Mechanism>,
+    /// The URI lacks [`NO_LOOPBACK`].
+    pub allows_loopback: bool,
     /// The URI as written but without credentials, for logs and status reports.
     pub shown: String,
 }
@@ -167,6 +173,7 @@ impl Uri {
             frame_max: 0,
             channel_max: 0,
             mechanisms: Vec::new(),
+            allows_loopback: true,
             shown: format!("{scheme}://{host_and_port}{path}{shown_query}"),
         };
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -187,6 +194,7 @@ impl Uri {
             }
             "channel_max" => self.channel_max = number(name, &value)?,
             "frame_max" => self.frame_max = number(name, &value)?,
+            NO_LOOPBACK => self.allows_loopback = false,
             "auth_mechanism" => {
                 let mechanism = match value.to_ascii_lowercase().as_str() {
                     "plain" => Mechanism::Plain,
@@ -234,6 +242,18 @@ impl Uri {
             self.user.as_deref().unwrap_or("guest"),
             self.password.as_deref().unwrap_or("guest"),
         )
+    }
+
+    /// The user and password as which a server sees this URI log in, in either version of AMQP.
+    /// `None` if the server may choose the user: for an anonymous login or a certificate.
+    pub fn known_login(&self) -> Option<(&str, &str)> {
+        let (user, password) = self.login();
+        // PLAIN separates its fields by NUL.
+        let is_known = super::amqp10::open::login(self).0 == Mechanism::Plain.name()
+            && !self.mechanisms.contains(&Mechanism::External)
+            && !user.contains('\0')
+            && !password.contains('\0');
+        is_known.then_some((user, password))
     }
 
     /// The SASL mechanisms to try, in order.

@@ -4,8 +4,11 @@
 //! with those of any user that it names. Only an administrator may set such a URI. For any other
 //! stored user the link runs as that user, so that it ends with the user's permissions.
 //! An external backend cannot list permissions, so its users must put credentials into the URI.
+//!
+//! A link runs on a node's host, so a broker there would take it for a local client. If its login
+//! could need that, its URI gets [`NO_LOOPBACK`], which also stays in exports and backups.
 
-use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::uri::{NO_LOOPBACK, Uri};
 use leveret_client::link::{federation, shovel};
 use leveret_topology::{Refusal, SetParameter};
 use serde_json::Value;
@@ -13,7 +16,8 @@ use serde_json::Value;
 use crate::call::Call;
 use crate::reply::Result;
 
-/// Adds the caller's name to the local URIs of a link.
+/// Adds the caller's name to the local URIs of a link, and keeps the others from logging in as a
+/// local client.
 ///
 /// # Errors
 /// Such a URI names another user, or the caller's permissions are not stored in the broker.
@@ -39,9 +43,12 @@ pub(super) fn confine(call: &Call, set: &mut SetParameter) -> Result<()> {
 }
 
 fn confine_uri(call: &Call, text: &mut String) -> Result<()> {
-    let Some(uri) = Uri::parse(text).ok().filter(|uri| uri.host.is_none()) else {
+    let Ok(uri) = Uri::parse(text) else {
         return Ok(());
     };
+    if uri.host.is_some() {
+        return forbid_loopback(call, &uri, text);
+    }
     let user = &call.caller.name;
     let identity = call.caller.identity.as_ref();
     let is_stored = identity.is_none_or(|identity| identity.has_stored_permissions());
@@ -62,6 +69,26 @@ fn confine_uri(call: &Call, text: &mut String) -> Result<()> {
     };
     Err(Refusal::precondition(format!(
         "Validation failed\n\nuser \"{user}\" {reason}, so the URI needs a user and its password\n"
+    ))
+    .into())
+}
+
+fn forbid_loopback(call: &Call, uri: &Uri, text: &mut String) -> Result<()> {
+    let access = &call.api.config().access;
+    let is_confined = |(user, password): (&str, &str)| access.confines(user, password.as_bytes());
+    if !uri.allows_loopback || !uri.known_login().is_none_or(is_confined) {
+        return Ok(());
+    }
+    text.push(if text.contains('?') { '&' } else { '?' });
+    text.push_str(NO_LOOPBACK);
+    // A fragment would hide the parameter.
+    if Uri::parse(text).is_ok_and(|marked| !marked.allows_loopback) {
+        return Ok(());
+    }
+    Err(Refusal::precondition(format!(
+        "Validation failed\n\nuser \"{}\" is not an administrator, so the URI needs the parameter \
+         {NO_LOOPBACK}\n",
+        call.caller.name
     ))
     .into())
 }

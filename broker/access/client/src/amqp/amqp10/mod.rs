@@ -11,7 +11,7 @@
 //!
 //! A message has its stored form, whose original keeps the sections.
 
-mod open;
+pub(super) mod open;
 mod receive;
 mod send;
 

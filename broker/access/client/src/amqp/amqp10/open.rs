@@ -56,7 +56,7 @@ fn number(uri: &Uri, name: &str, default: u32) -> Result<u32, Closed> {
 }
 
 /// The mechanism and its initial response. A URI without a user logs in anonymously.
-fn login(uri: &Uri) -> (&'static str, Vec<u8>) {
+pub(in crate::amqp) fn login(uri: &Uri) -> (&'static str, Vec<u8>) {
     let (user, password) = uri.login();
     match parameter(uri, "sasl").as_deref() {
         Some("anon") => ("ANONYMOUS", Vec::new()),
