@@ -131,6 +131,12 @@ features! {
         RefusedReferences = 10,
         /// An auto-delete delayed exchange stays until its messages are due.
         AwaitedDelays = 10,
+        /// A user may have an old password beside its current one.
+        OldPasswords = 10,
+        /// A non-durable queue or exchange may become durable.
+        DurableRedeclares = 10,
+        /// A restore may add messages to the queues that clients have declared.
+        MergedRestores = 10,
         /// A new queue avoids the groups whose majority is on drained nodes.
         UndrainedPlacement = 10,
         /// One command creates a virtual host and its default limits.

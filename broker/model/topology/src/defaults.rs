@@ -13,12 +13,12 @@ pub const DEFAULT_PASSWORD: &str = "guest";
 impl Command {
     /// The user to whom this command gives [`DEFAULT_PASSWORD`].
     pub fn gives_default_password(&self) -> Option<&Name> {
-        let Command::PutUser(put) = self else {
-            return None;
+        let (user, hash) = match self {
+            Command::PutUser(put) => (&put.name, put.password.as_ref()?),
+            Command::SetOldPassword(set) => (&set.user, set.password.as_ref()?),
+            _ => return None,
         };
-        let hash = put.password.as_ref()?;
-        hash.verify(DEFAULT_PASSWORD.as_bytes())
-            .then_some(&put.name)
+        hash.verify(DEFAULT_PASSWORD.as_bytes()).then_some(user)
     }
 }
 

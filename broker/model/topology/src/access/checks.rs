@@ -78,9 +78,10 @@ impl Topology {
         }
         let found = self.users.get(user);
         let nobody = PasswordHash::new("\0", [0; 4], HashingAlgorithm::Sha256);
-        let verified = found
-            .map_or(&nobody, |user| &user.password)
-            .verify(password);
+        let verified = match found {
+            Some(user) => user.hash_of(password).is_some(),
+            None => nobody.verify(password),
+        };
         found
             .filter(|_| verified)
             .ok_or_else(|| format!("user '{user}' - invalid credentials"))

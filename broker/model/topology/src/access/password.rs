@@ -109,6 +109,13 @@ impl PasswordHash {
         STANDARD.encode(&self.octets.0)
     }
 
+    /// Tells this hash from a user's other hashes, by its salt and the start of its digest. It is 0
+    /// for an empty hash. It would help to guess the password, so it must not be shown.
+    pub fn id(&self) -> u64 {
+        let start = self.octets.0.first_chunk();
+        start.map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+
     /// The hashing algorithm.
     pub fn algorithm(&self) -> HashingAlgorithm {
         self.algorithm

@@ -14,6 +14,9 @@ pub struct User {
     /// The hash of the password.
     #[serde(flatten)]
     pub password: PasswordHash,
+    /// The hash of the previous password, while that still works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_password: Option<PasswordHash>,
     /// The user's tags, such as `administrator`, `monitoring`, `policymaker`, `management` or
     /// `impersonator`.
     #[serde(default)]
@@ -24,6 +27,17 @@ pub struct User {
 }
 
 impl User {
+    /// The hash that accepts `password`: the current one, or else the old one.
+    pub fn hash_of(&self, password: &[u8]) -> Option<&PasswordHash> {
+        let mut hashes = std::iter::once(&self.password).chain(&self.old_password);
+        hashes.find(|hash| hash.verify(password))
+    }
+
+    /// Whether the user has an old password with this [id](PasswordHash::id).
+    pub fn is_old_password(&self, id: u64) -> bool {
+        self.old_password.as_ref().is_some_and(|old| old.id() == id)
+    }
+
     /// Whether the user has this tag.
     pub fn has_tag(&self, tag: &str) -> bool {
         self.tags.iter().any(|own| *own == tag)

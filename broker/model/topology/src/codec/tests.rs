@@ -22,6 +22,10 @@ const VERSION_8: &[&str] = &[
 ];
 
 const VERSION_10: &[&str] = &[
+    r#"{"v":1,"command":{"AddPassword":{"user":"u","password":{"password_hash":"AQIDBA==","hashing_algorithm":"rabbit_password_hashing_sha256"}}}}"#,
+    r#"{"v":1,"command":{"SetOldPassword":{"user":"u","password":null}}}"#,
+    r#"{"v":1,"command":{"MakeQueueDurable":{"queue":7,"group":257}}}"#,
+    r#"{"v":1,"command":{"MakeExchangeDurable":{"vhost":"/","name":"x"}}}"#,
     r#"{"v":1,"command":{"SetGlobalParameter":{"name":"internal_standalone_version","value":10}}}"#,
     r#"{"v":1,"command":{"SetParameter":{"vhost":"/","component":"internal_session","name":"client","value":[5,{"End":"00000000000000000000000000000007"}]}}}"#,
 ];
@@ -69,6 +73,7 @@ fn every_variant_has_a_captured_sample() {
         SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode
         KeepNode NodeRemoved SetMaintenance FormGroup NoOp SetClusterVersion ChangePlacement
         ChangeMoves SetStandaloneVersion
+        AddPassword SetOldPassword MakeQueueDurable MakeExchangeDurable
         PauseQueue ResumeQueue ChangeSession SetShovelPosition ClearShovelPosition KeepClusterName
         SetImportedHash SetRestoreMarker ClearRestoreMarker
     }

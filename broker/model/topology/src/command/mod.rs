@@ -39,6 +39,21 @@ pub enum Command {
     DeclareQueue(DeclareQueue),
     /// queue.delete, auto-delete and expiry.
     DeleteQueue(DeleteQueue),
+    /// Makes a queue durable. In a cluster, that takes effect once the queue has moved to a durable
+    /// group. It needs cluster version 10.
+    MakeQueueDurable {
+        /// The queue.
+        queue: QueueId,
+        /// The durable base group that gets the queue if it is to be on every node.
+        group: u32,
+    },
+    /// Makes an exchange durable. It needs cluster version 10.
+    MakeExchangeDurable {
+        /// The vhost.
+        vhost: Name,
+        /// The exchange.
+        name: Name,
+    },
     /// Creates a super stream's exchange with all its bindings. It needs cluster version 8.
     DeclareSuperStream(DeclareSuperStream),
     /// Deletes the exclusive queues of a closed connection.
@@ -58,6 +73,11 @@ pub enum Command {
     },
     /// Creates a user, or replaces its password and tags.
     PutUser(PutUser),
+    /// Gives a user a new password, and keeps its current one as the old password. It needs cluster
+    /// version 10.
+    AddPassword(AddPassword),
+    /// Sets or ends a user's old password. It needs cluster version 10.
+    SetOldPassword(SetOldPassword),
     /// Deletes a user with its permissions.
     DeleteUser(DeleteUser),
     /// Replaces the limits of a user.
@@ -201,6 +221,7 @@ impl Command {
                     | Command::NodeRemoved(_)
                     | Command::SetMaintenance(_)
                     | Command::FormGroup(_)
+                    | Command::MakeQueueDurable { .. }
                     | Command::ChangeMoves(
                         MoveChange::Start { .. } | MoveChange::Widen(_) | MoveChange::Choose(..)
                     )

@@ -251,6 +251,7 @@ pub struct PutUser {
     /// The name.
     pub name: Name,
     /// The password hash. `None` keeps the current hash, or disables password login for a new user.
+    /// Another hash than the current one also ends the old password.
     #[serde(default)]
     pub password: Option<PasswordHash>,
     /// Tags, such as `administrator`. `None` keeps the current tags.
@@ -262,6 +263,24 @@ pub struct PutUser {
     /// Refuses the command if the user does not exist.
     #[serde(default)]
     pub must_exist: bool,
+}
+
+/// See [`Command::AddPassword`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct AddPassword {
+    /// The user.
+    pub user: Name,
+    /// The hash of the new password.
+    pub password: PasswordHash,
+}
+
+/// See [`Command::SetOldPassword`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SetOldPassword {
+    /// The user.
+    pub user: Name,
+    /// The hash of the old password. `None` ends it.
+    pub password: Option<PasswordHash>,
 }
 
 /// See [`Command::DeleteUser`].

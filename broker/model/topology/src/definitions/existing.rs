@@ -35,6 +35,9 @@ impl ImportStep {
                         .is_none_or(|hash| *hash == user.password)
                     && put.tags.as_ref().is_none_or(|tags| *tags == user.tags)
             }),
+            Command::SetOldPassword(set) => topology
+                .user(&set.user)
+                .is_some_and(|user| user.old_password == set.password),
             Command::SetUserLimits(set) => topology
                 .user(&set.user)
                 .is_some_and(|user| UserLimits::from_json(&set.limits) == Ok(user.limits)),
@@ -74,6 +77,7 @@ impl ImportStep {
         Some(match &self.command {
             Command::PutVhost(put) => ["vhost", &put.name, "", ""],
             Command::PutUser(put) => ["user", &put.name, "", ""],
+            Command::SetOldPassword(set) => ["old password", &set.user, "", ""],
             Command::SetUserLimits(set) => ["user limits", &set.user, "", ""],
             Command::SetPermissions(set) => ["permissions", &set.user, &set.vhost, ""],
             Command::SetTopicPermissions(set) => {

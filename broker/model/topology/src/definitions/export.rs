@@ -235,13 +235,17 @@ fn without_vhost(mut item: Value) -> Value {
 }
 
 fn user(user: &User) -> Value {
-    json!({
+    let mut item = json!({
         "name": user.name,
         "password_hash": user.password.to_base64(),
         "hashing_algorithm": user.password.algorithm().as_str(),
         "tags": user.tags,
         "limits": user.limits,
-    })
+    });
+    if let Some(old) = &user.old_password {
+        item["old_password_hash"] = old.to_base64().into();
+    }
+    item
 }
 
 fn vhost(vhost: &VHost) -> Value {

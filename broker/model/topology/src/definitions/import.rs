@@ -17,8 +17,8 @@ use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::codec::arguments::RESERVED as RESERVED_ARGUMENTS;
 use crate::command::{
     ChangeBinding, Command, DeclareExchange, DeclareQueue, DelayChoices, PutUser, PutVhost,
-    SetGlobalParameter, SetParameter, SetPermissions, SetPolicy, SetTopicPermissions,
-    SetUserLimits,
+    SetGlobalParameter, SetOldPassword, SetParameter, SetPermissions, SetPolicy,
+    SetTopicPermissions, SetUserLimits,
 };
 use crate::json_input::excerpt;
 use crate::model::{Arguments, Destination, Key, Name};
@@ -272,9 +272,10 @@ impl Plan<'_, '_> {
     }
 
     fn add(&mut self, item: &Item<'_>, command: Command) {
-        // A user's limits and permissions are objects of their own.
+        // A user's old password, limits and permissions are objects of their own.
         let is_part = |key: &str| match command {
-            Command::PutUser(_) => !matches!(key, "limits" | "permissions"),
+            Command::PutUser(_) => !matches!(key, "limits" | "permissions" | "old_password_hash"),
+            Command::SetOldPassword(_) => !matches!(key, "limits" | "permissions" | "tags"),
             Command::SetUserLimits(_) => matches!(key, "name" | "limits"),
             _ => true,
         };
@@ -333,6 +334,13 @@ impl Plan<'_, '_> {
             must_exist,
         };
         self.add(item, Command::PutUser(put));
+        if item.get("old_password_hash").is_some() {
+            let set = SetOldPassword {
+                user: name.clone(),
+                password: Some(self.password_hash(item, "old_password_hash", None)?),
+            };
+            self.add(item, Command::SetOldPassword(set));
+        }
         match item.get("limits").map(pairs) {
             Some(Some(limits)) => {
                 let set = SetUserLimits { user: name, limits };
@@ -382,7 +390,7 @@ impl Plan<'_, '_> {
                     self.hashing,
                 ))
             }
-            (None, Some(_)) => self.password_hash(item, named),
+            (None, Some(_)) => self.password_hash(item, "password_hash", named),
             (None, None) => Ok(PasswordHash::default()),
         }
     }
@@ -391,11 +399,12 @@ impl Plan<'_, '_> {
     fn password_hash(
         &mut self,
         item: &Item<'_>,
+        field: &str,
         named: Option<HashingAlgorithm>,
     ) -> Result<PasswordHash, DefinitionsError> {
-        let invalid = || item.error("'password_hash' is not base64");
+        let invalid = || item.error(format!("'{field}' is not base64"));
         // The `base64` tool wraps a SHA-512 hash over two lines.
-        let text: String = item.text("password_hash")?.split_whitespace().collect();
+        let text: String = item.text(field)?.split_whitespace().collect();
         let bytes = STANDARD.decode(&text).map_err(|_| invalid())?.len();
         let fitting = algorithm_of_size(bytes);
         let algorithm = named.or(fitting).unwrap_or(self.hashing);

@@ -16,6 +16,7 @@ const FIELDS: &[&str] = &[
     "hashing_algorithm",
     "internal",
     "limits",
+    "old_password_hash",
     "password",
     "password_hash",
     "priority",

@@ -5,6 +5,7 @@ mod bindings;
 mod cluster_version;
 pub(crate) mod ending;
 pub(crate) mod exchanges;
+mod make_durable;
 pub(crate) mod nodes;
 mod parameters;
 pub(crate) mod pattern_version;
@@ -70,6 +71,12 @@ impl Topology {
             Command::Unbind(command) => self.apply_unbind(command),
             Command::DeclareQueue(command) => self.apply_declare_queue(index, command.written()),
             Command::DeleteQueue(command) => self.apply_delete_queue(command),
+            Command::MakeQueueDurable { queue, group } => {
+                Ok(self.apply_make_queue_durable(index, *queue, *group))
+            }
+            Command::MakeExchangeDurable { vhost, name } => {
+                self.apply_make_exchange_durable(vhost, name)
+            }
             Command::DeclareSuperStream(command) => self.apply_declare_super_stream(index, command),
             Command::CloseConnection(command) => self.apply_close_connection(command),
             Command::PutVhost(command) => self.apply_put_vhost(command),
@@ -77,6 +84,8 @@ impl Topology {
             Command::SetVhostLimits(command) => self.apply_set_vhost_limits(command),
             Command::SetCallView { vhost, is_on } => self.apply_set_call_view(vhost, *is_on),
             Command::PutUser(command) => self.apply_put_user(command),
+            Command::AddPassword(command) => self.apply_add_password(command),
+            Command::SetOldPassword(command) => self.apply_set_old_password(command),
             Command::DeleteUser(command) => self.apply_delete_user(command),
             Command::SetUserLimits(command) => self.apply_set_user_limits(command),
             Command::SetPermissions(command) => self.apply_set_permissions(command),

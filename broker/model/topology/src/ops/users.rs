@@ -4,8 +4,8 @@ use leveret_protocol::ReplyCode;
 
 use crate::access::{TopicPermissions, User, UserLimits, UserPermissions};
 use crate::command::{
-    ClearPermissions, ClearTopicPermissions, DeleteUser, PutUser, SetPermissions,
-    SetTopicPermissions, SetUserLimits,
+    AddPassword, ClearPermissions, ClearTopicPermissions, DeleteUser, PutUser, SetOldPassword,
+    SetPermissions, SetTopicPermissions, SetUserLimits,
 };
 use crate::ops::parameters::validation_failed;
 use crate::ops::vhosts::no_such_vhost;
@@ -32,17 +32,52 @@ impl Topology {
             return Err(Refusal::precondition(format!("more than {TAGS_MAX} tags")));
         }
         let current = current.cloned();
-        let (password, tags, limits) = match current {
-            Some(user) => (user.password, user.tags, user.limits),
+        let (password, old_password, tags, limits) = match current {
+            Some(user) => (user.password, user.old_password, user.tags, user.limits),
             None => Default::default(),
         };
+        // Tools send the current hash back when they change a user's tags.
+        let keeps_password = put.password.as_ref().is_none_or(|new| *new == password);
         let user = User {
             name: put.name.clone(),
             password: put.password.clone().unwrap_or(password),
+            old_password: old_password.filter(|_| keeps_password),
             tags: put.tags.clone().unwrap_or(tags),
             limits,
         };
         self.users.insert(put.name.clone(), user);
+        Ok(access_changed())
+    }
+
+    /// Adding the old password again swaps the two, and adding the current one changes nothing.
+    pub(super) fn apply_add_password(&mut self, add: &AddPassword) -> Result<Outcome, Refusal> {
+        let user = self.users.get_mut(&add.user);
+        let user = user.ok_or_else(|| no_such_user(&add.user))?;
+        if user.password == add.password {
+            return Ok(Outcome::default());
+        }
+        if user
+            .old_password
+            .as_ref()
+            .is_some_and(|old| *old != add.password)
+        {
+            return Err(Refusal::precondition(format!(
+                "User '{}' already has two passwords. End the old one with clear_old_password first",
+                add.user
+            )));
+        }
+        let previous = std::mem::replace(&mut user.password, add.password.clone());
+        user.old_password = Some(previous).filter(|hash| hash.id() != 0);
+        Ok(access_changed())
+    }
+
+    pub(super) fn apply_set_old_password(
+        &mut self,
+        set: &SetOldPassword,
+    ) -> Result<Outcome, Refusal> {
+        let user = self.users.get_mut(&set.user);
+        let user = user.ok_or_else(|| no_such_user(&set.user))?;
+        user.old_password.clone_from(&set.password);
         Ok(access_changed())
     }
 

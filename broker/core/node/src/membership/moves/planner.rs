@@ -167,6 +167,7 @@ impl Planner<'_> {
     pub(crate) fn target(&self, bytes: u64) -> Result<Option<MoveTarget>, MoveObstacle> {
         let topology = self.topology;
         let source = self.source;
+        let durable = self.destination.is_durable(source);
         let is_free = |group: &GroupId| topology.moves().of_group(*group).is_none();
         let chosen = match self.destination {
             MoveDestination::Group(group) => Some(*group),
@@ -180,12 +181,13 @@ impl Planner<'_> {
         let Some(class) = topology.class_at(self.destination) else {
             self.count_away(topology.nodes().map(|node| node.id), bytes)?;
             let mut groups = chosen.map_or_else(|| self.base_groups.to_vec(), |group| vec![group]);
-            groups.retain(|id| is_durable(*id) == is_durable(source));
+            groups.retain(|id| is_durable(*id) == durable);
             return Ok(emptiest(&groups).map(MoveTarget::Group));
         };
-        let nodes = topology.nodes_for_move(class, source, &|node| self.fitness(node, bytes) as u8);
+        let nodes =
+            topology.nodes_for_move(class, durable, &|node| self.fitness(node, bytes) as u8);
         let fewest_away = self.count_away(nodes.iter().copied(), bytes);
-        let (mut groups, has_id) = topology.move_targets(class, source);
+        let (mut groups, has_id) = topology.move_targets(class, durable, source);
         let is_complete = groups.len() >= topology.groups_wanted(class);
         groups.retain(|group| {
             let away = self.count_away(topology.holders_of(*group).into_iter(), bytes);

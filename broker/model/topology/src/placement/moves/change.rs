@@ -280,13 +280,21 @@ impl Topology {
                 self.history(from).arrived.remove(id);
                 self.history(to).arrived.insert(*id);
             }
+            let Some(vhost) = self.vhosts.get_mut(&before.vhost) else {
+                continue;
+            };
             let after = QueueInfo {
                 group: to,
                 ..QueueInfo::clone(&before)
             };
-            if let Some(vhost) = self.vhosts.get_mut(&before.vhost) {
+            if is_durable(from) || !is_durable(to) {
                 vhost.replace_queue(before, after, outcome);
+                continue;
             }
+            let after = vhost.as_durable(&after);
+            vhost.replace_queue(before, after.clone(), outcome);
+            // The queue may have asked for other replicas during the move.
+            self.wish(&after, None);
         }
     }
 

@@ -33,7 +33,8 @@ fn is_zero(bytes: &u64) -> bool {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Wish {
-    /// The group that `rebalance` has chosen. Otherwise any group of the requested class will do.
+    /// The group that `rebalance` has chosen, or the durable group of a queue that is to become
+    /// durable. Otherwise any group of the requested class will do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<u32>,
     /// Why the move cannot start, or why its last attempt was aborted.

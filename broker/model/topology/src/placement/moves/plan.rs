@@ -45,10 +45,15 @@ impl Topology {
         }
     }
 
-    /// The other groups of a class that can take queues of `source`, and whether the class can get
-    /// a further group.
-    pub fn move_targets(&self, class: &ReplicaClass, source: u32) -> (Vec<u32>, bool) {
-        let (durable, resized) = (is_durable(source), self.resized_groups());
+    /// The other groups of a class and durability that can take queues of `source`, and whether the
+    /// class can get a further group.
+    pub fn move_targets(
+        &self,
+        class: &ReplicaClass,
+        durable: bool,
+        source: u32,
+    ) -> (Vec<u32>, bool) {
+        let resized = self.resized_groups();
         let groups = self.groups_of(class, durable).map(|(id, _)| id);
         let groups = groups.filter(|id| *id != source && !resized.contains(id));
         let ids = if durable {
@@ -60,15 +65,15 @@ impl Topology {
         (groups.collect(), has_id)
     }
 
-    /// The nodes of a new group for queues of `source`. A node of a lower `unfitness` is preferred,
+    /// The nodes of a new group for moving queues. A node of a lower `unfitness` is preferred,
     /// unless the class names the other one.
     pub fn nodes_for_move(
         &self,
         class: &ReplicaClass,
-        source: u32,
+        durable: bool,
         unfitness: &dyn Fn(u64) -> u8,
     ) -> Vec<u64> {
-        self.ranked_nodes(class, is_durable(source), unfitness)
+        self.ranked_nodes(class, durable, unfitness)
     }
 
     /// Checks a plan for the move `id`, and creates its target if that is new.
@@ -85,17 +90,18 @@ impl Topology {
             return Err(outdated());
         }
         let class = self.class_at(destination);
+        let durable = destination.is_durable(source);
         let target = match &plan.target {
             MoveTarget::Group(group) => {
                 let is_free = *group != source && moves.of_group(*group).is_none();
-                let is_alike = is_durable(*group) == is_durable(source);
+                let is_alike = is_durable(*group) == durable;
                 (is_free && is_alike && self.class_in(*group) == class).then_some(*group)
             }
             MoveTarget::New(nodes) => {
                 let eligible = self.eligible_nodes().map(|node| node.id);
                 let known = BTreeSet::from_iter(eligible.filter(|node| nodes.contains(node)));
                 let class = class.filter(|_| known.len() == nodes.len()).cloned();
-                class.and_then(|class| self.add_group(id, class, is_durable(source), nodes))
+                class.and_then(|class| self.add_group(id, class, durable, nodes))
             }
         };
         target.ok_or_else(outdated)

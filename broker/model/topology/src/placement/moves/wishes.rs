@@ -1,4 +1,5 @@
-//! Decides which queues are to move. Only a change of a queue's request, or an operator, moves it.
+//! Decides which queues are to move. Only a change of a queue's request or durability, or an
+//! operator, moves it.
 
 use std::sync::Arc;
 
@@ -35,6 +36,16 @@ pub enum Destination {
     Everywhere,
     /// In any group of this class.
     Class(ReplicaClass),
+}
+
+impl Destination {
+    /// Whether the groups to which queues of `source` move for this destination are durable.
+    pub fn is_durable(&self, source: u32) -> bool {
+        match self {
+            Destination::Group(group) => is_durable(*group),
+            Destination::Everywhere | Destination::Class(_) => is_durable(source),
+        }
+    }
 }
 
 impl Topology {
@@ -225,8 +236,28 @@ impl Topology {
         }
     }
 
-    /// Replaces a queue's wish, and aborts its move if that leads elsewhere.
-    fn wish(&mut self, queue: &QueueInfo, group: Option<u32>) {
+    /// Whether a queue waits for its move from a non-durable group to a durable one.
+    pub fn is_becoming_durable(&self, queue: &QueueInfo) -> bool {
+        let wish = self.table.moves.wishes.get(&queue.id);
+        !is_durable(queue.group) && wish.and_then(|wish| wish.group).is_some_and(is_durable)
+    }
+
+    /// Sends a non-durable queue to the group that a new durable queue with its replicas would get.
+    pub(crate) fn wish_durable_group(&mut self, index: u64, queue: &QueueInfo, base: u32) {
+        if self.is_becoming_durable(queue) {
+            return;
+        }
+        let class = self.class_for(self.requested_replicas(queue));
+        let placed = class.and_then(|class| self.choose_placed_group(index, class, true, base));
+        self.wish(queue, Some(placed.unwrap_or(base)));
+    }
+
+    /// Replaces a queue's wish, and aborts its move if that leads elsewhere. A queue that is
+    /// becoming durable keeps its wish, and follows its request again after the switch.
+    pub(super) fn wish(&mut self, queue: &QueueInfo, group: Option<u32>) {
+        if self.is_becoming_durable(queue) {
+            return;
+        }
         let obstacle = None;
         self.table
             .moves
