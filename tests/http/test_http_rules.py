@@ -87,7 +87,7 @@ def test_protected_user_survives_the_api(tenants):
     assert tenants.put("/users/kept", {"password": "other", "tags": ""}).status == 400
     assert tenants.delete("/users/kept").status == 400
     assert tenants.post("/users/bulk-delete", {"users": ["kept"]}).status == 204
-    for verb, *more in (["set_user_tags"], ["change_password", "other"], ["clear_password"], ["delete_user"]):
+    for verb, *more in (["set_user_tags"], ["change_password", "other"], ["clear_password"], ["clear_old_password"], ["delete_user"]):
         assert tenants.post("/ctl", {"v": 1, "verb": verb, "args": ["kept", *more]}).status == 400
     assert tenants.get("/users/kept").json["tags"] == ["protected"]
 

@@ -183,7 +183,7 @@ fn zones(node: &Node) -> usize {
 
 fn guest(node: &Node) -> Option<Guest> {
     let topology = node.topology();
-    Some(match topology.user("guest")?.password.verify(b"guest") {
+    Some(match topology.user("guest")?.hash_of(b"guest").is_some() {
         true => Guest::DefaultPassword,
         false => Guest::OtherPassword,
     })

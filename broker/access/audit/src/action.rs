@@ -84,7 +84,7 @@ impl Action {
         // The numbers of arguments that name the object, and that may be shown.
         let (naming, shown) = match verb {
             "add_user" | "change_password" | "clear_password" | "authenticate_user" => (1, 1),
-            "set_global_parameter" => (1, 1),
+            "clear_old_password" | "set_global_parameter" => (1, 1),
             "set_parameter" | "clear_parameter" => (2, 3),
             _ if is_secret_name(verb) => (0, 0),
             _ => (1, usize::MAX),

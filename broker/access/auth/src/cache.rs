@@ -158,6 +158,10 @@ impl Backend for Cached<dyn Backend> {
     }
 
     fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+        // A stored password that has been ended must stop working at once.
+        if self.kind == BackendKind::Internal {
+            return self.inner.authenticate(login);
+        }
         Box::pin(self.grant(login, true))
     }
 

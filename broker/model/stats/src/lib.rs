@@ -20,6 +20,7 @@ mod groups;
 mod login_throttle;
 mod logins;
 mod message_keys;
+mod old_passwords;
 mod protocol;
 mod queue;
 mod reports;
@@ -49,6 +50,7 @@ pub use groups::GroupCondition;
 pub use login_throttle::{Attempt, Guesses, Turn};
 pub use logins::{LoginReport, Logins};
 pub use message_keys::KeyTotals;
+pub use old_passwords::{OldLogin, OldLogins, OldPasswordClient};
 pub use protocol::ProtocolName;
 pub use queue::{QueueParts, QueueReport, QueueSelection, ReportsByQueue, SoleConsumer};
 pub use reports::{

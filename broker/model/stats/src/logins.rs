@@ -53,6 +53,8 @@ pub struct Logins {
     by_protocol: Mutex<BTreeMap<&'static str, Attempts>>,
     /// The throttle, shared by all protocols.
     pub guesses: Guesses,
+    /// The latest logins with an old password.
+    pub with_old_password: crate::OldLogins,
 }
 
 impl Logins {

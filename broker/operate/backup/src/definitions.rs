@@ -57,6 +57,7 @@ pub(crate) fn phase(command: &Command) -> Option<Phase> {
         | Command::Bind(_) => Some(Phase::Early),
         Command::PutVhost(_)
         | Command::PutUser(_)
+        | Command::SetOldPassword(_)
         | Command::SetUserLimits(_)
         | Command::SetPermissions(_)
         | Command::SetTopicPermissions(_)
@@ -109,6 +110,7 @@ pub(crate) fn vhost_of(command: &Command) -> Option<&Name> {
 pub(crate) fn user_of(command: &Command) -> Option<&Name> {
     match command {
         Command::PutUser(put) => Some(&put.name),
+        Command::SetOldPassword(set) => Some(&set.user),
         Command::SetUserLimits(set) => Some(&set.user),
         Command::SetPermissions(set) => Some(&set.user),
         Command::SetTopicPermissions(set) => Some(&set.user),

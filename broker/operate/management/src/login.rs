@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_auth::Identity;
 use leveret_net::Locality;
+use leveret_stats::OldLogin;
 use leveret_topology::{Actor, Topology, User};
 
 use crate::api::Api;
@@ -248,7 +249,25 @@ pub fn admit(
     };
     let logins = api.node.logins();
     logins.tried("http", address.ip().to_canonical(), &name, caller.is_ok());
-    caller
+    caller.inspect(|caller| note_old_password(api, caller))
+}
+
+/// Records a login with the old password of a stored user.
+fn note_old_password(api: &Api, caller: &Caller) {
+    let topology = api.metadata.topology();
+    let old = topology
+        .user(&caller.name)
+        .and_then(|user| user.old_password.as_ref());
+    if let Some(old) = old.filter(|old| old.verify(caller.password.as_bytes())) {
+        let login = OldLogin {
+            user: caller.name.clone(),
+            password_id: old.id(),
+            protocol: "http",
+            from: caller.peer.ip().to_canonical(),
+        };
+        let old_logins = &api.node.logins().with_old_password;
+        old_logins.record(login, api.node.now_ms());
+    }
 }
 
 /// Authorizes the caller for a route. `vhost` is the virtual host in the path, if any.

@@ -11,8 +11,10 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
     Some(match name {
         "add_user" => users::add,
         "delete_user" => users::delete,
-        "change_password" => users::change_password,
-        "clear_password" => users::clear_password,
+        "change_password" => passwords::change,
+        "clear_password" => passwords::clear,
+        "clear_old_password" => passwords::clear_old,
+        "list_old_password_clients" => passwords::list_old_clients,
         "clear_auth_backend_cache" => |node, _| backends::clear_cache(node),
         "list_auth_backends" => |node, _| backends::list(node),
         "authenticate_user" => users::authenticate,

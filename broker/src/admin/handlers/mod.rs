@@ -32,6 +32,7 @@ pub(crate) mod node;
 pub(crate) mod node_details;
 mod operations;
 mod parameters;
+mod passwords;
 mod peek;
 mod permissions;
 pub(super) mod plugins;

@@ -27,17 +27,6 @@ pub fn delete(node: &Node, request: &Request) -> Result {
     changed(user.delete())
 }
 
-pub fn change_password(node: &Node, request: &Request) -> Result {
-    let user = operations(node).user(arg(request, 0)?).map_err(worded)?;
-    let hash = operations(node).new_password(arg(request, 1)?, try_salt()?, None);
-    changed(hash.and_then(|hash| user.update(Some(hash), None)))
-}
-
-pub fn clear_password(node: &Node, request: &Request) -> Result {
-    let user = operations(node).user(arg(request, 0)?).map_err(as_term)?;
-    changed(user.update(Some(PasswordHash::default()), None))
-}
-
 pub fn authenticate(node: &Node, request: &Request) -> Result {
     let (name, password) = (arg(request, 0)?, arg(request, 1)?);
     let api = node.extension::<leveret_management::ApiSlot>().get();

@@ -16,6 +16,7 @@ mod leaders;
 mod listeners;
 mod membership;
 pub(crate) mod moves;
+mod old_passwords;
 mod overview;
 pub(crate) mod peers;
 pub(crate) mod policy_preview;

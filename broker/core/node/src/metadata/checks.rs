@@ -21,6 +21,13 @@ impl MetadataLog {
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_not_reserved()?;
         self.check_arguments(command)?;
+        if matches!(
+            command,
+            Command::AddPassword(_) | Command::SetOldPassword(_)
+        ) {
+            let since = ClusterFeature::OldPasswords.since();
+            self.base.require_version(since, "a second password")?;
+        }
         if let Command::SetPolicy(set) = command {
             let version = self.base.cluster_version();
             self.base

@@ -2,10 +2,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leveret_net::{ConnectionSlot, Locality};
 use leveret_protocol::ReplyCode;
-use leveret_stats::{ProtocolName, Turn};
+use leveret_stats::{OldLogin, ProtocolName, Turn};
 use leveret_topology::{Actor, GUEST, INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, RefusedStep, events};
@@ -121,6 +122,8 @@ pub(super) struct Opening {
     pub slot: Option<Arc<ConnectionSlot>>,
     /// The user that has logged in, and the mechanism.
     pub login: Option<(Name, &'static str)>,
+    /// See [`ConnectionInfo::password_id`].
+    pub password_id: u64,
     pub facts: Vec<Fact>,
     /// The turn that the login throttle has given to a login that waits.
     pub turn: Option<Turn>,
@@ -285,10 +288,39 @@ impl ClientSession {
         Ok(match known {
             Ok((user, impersonator)) => {
                 let admitted = self.check_locality(&user, secret.unwrap_or_default());
+                if let Some(secret) = secret.filter(|_| admitted.is_ok()) {
+                    self.note_password(&user, secret);
+                }
                 (user, admitted.map(|()| impersonator))
             }
             Err(why) => (leveret_auth::printable_name(user).to_owned(), Err(why)),
         })
+    }
+
+    /// Records which of a stored user's passwords the client has, if `secret` is one of them.
+    pub(super) fn note_password(&mut self, user: &str, secret: &[u8]) {
+        let topology = self.base.topology();
+        let stored = topology.user(user);
+        let Some(password_id) = stored.and_then(|stored| Some(stored.hash_of(secret)?.id())) else {
+            return;
+        };
+        let is_old = stored.is_some_and(|stored| stored.is_old_password(password_id));
+        drop(topology);
+        if let Some(info) = &self.info {
+            info.password_id.store(password_id, Ordering::Relaxed);
+        } else if let Some(opening) = &mut self.opening {
+            opening.password_id = password_id;
+            if is_old && !opening.peer.within {
+                let login = OldLogin {
+                    user: user.to_owned(),
+                    password_id,
+                    protocol: opening.protocol.family(),
+                    from: opening.peer.peer.ip().to_canonical(),
+                };
+                let old_logins = &self.base.logins().with_old_password;
+                old_logins.record(login, self.base.now_ms());
+            }
+        }
     }
 
     /// Returns the user's name, and whether it is an impersonator.
@@ -382,6 +414,7 @@ impl ClientSession {
             peer,
             protocol,
             login: Some(login),
+            password_id,
             facts,
             ..
         }) = self.opening.as_deref()
@@ -406,6 +439,7 @@ impl ClientSession {
             client_name: negotiated.client_name.map(Box::from),
             client_properties: negotiated.listed_properties(),
             auth_mechanism,
+            password_id: (*password_id).into(),
             channel_max: negotiated.channel_max,
             frame_max: negotiated.frame_max,
             heartbeat_s: negotiated.heartbeat_s,

@@ -264,6 +264,7 @@ impl ClientSession {
                 peer,
                 protocol: leveret_stats::ProtocolName(protocol),
                 login: None,
+                password_id: 0,
                 certificate_client_id: None,
                 slot: None,
                 facts: Vec::new(),

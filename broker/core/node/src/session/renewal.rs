@@ -93,6 +93,7 @@ impl ClientSession {
         match verified {
             Ok((name, is_impersonator)) if name == own.as_str() => {
                 self.principal.impersonator = is_impersonator;
+                self.note_password(&name, secret);
                 Ok(())
             }
             // A token names its user itself, so the name beside it means nothing.

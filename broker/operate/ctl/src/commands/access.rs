@@ -38,11 +38,25 @@ pub(super) const USERS: &[Command] = &[
         .examples(&["nova"]),
     command("change_password")
         .about("Changes the password of a user")
-        .usage("<username> <password>")
+        .usage("<username> <password> [--keep-old]")
         .args(1, 2)
+        .switches(&[flag("keep-old")])
         .properties(&[Password, JsonErrors])
         .banner("Changing password for user \"{0}\" ...")
-        .examples(&["nova new-secret"]),
+        .examples(&["nova new-secret", "nova new-secret --keep-old"]),
+    command("list_old_password_clients")
+        .about("Lists the clients on all nodes that have logged in with a user's old password")
+        .usage("[<username>] [--no-table-headers] [--timeout <timeout>]")
+        .args(0, 1)
+        .properties(&[ReadOnly])
+        .banner("Listing clients with an old password ...")
+        .examples(&["nova"]),
+    command("clear_old_password")
+        .about("Ends the password that change_password --keep-old has kept")
+        .usage("<username>")
+        .args(1, 1)
+        .banner("Clearing the old password of user \"{0}\" ...")
+        .examples(&["nova"]),
     command("clear_password")
         .about("Removes a user's password, which disables password logins")
         .usage("<username>")

@@ -54,7 +54,11 @@ pub fn run(call: &Call) -> Result {
     crate::restrictions::check_verb(&call.api.config().restrictions.api, verb)?;
     let changes_user = matches!(
         verb,
-        "delete_user" | "change_password" | "clear_password" | "set_user_tags"
+        "delete_user"
+            | "change_password"
+            | "clear_password"
+            | "clear_old_password"
+            | "set_user_tags"
     );
     let user = body.get("args").and_then(|args| args.get(0)?.as_str());
     if changes_user && user.is_some_and(|user| super::users::is_protected(call, user)) {

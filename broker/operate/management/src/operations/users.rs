@@ -1,7 +1,8 @@
 //! Users and their limits.
 
 use leveret_topology::{
-    Command, DeleteUser, HashingAlgorithm, Name, PasswordHash, PutUser, SetUserLimits,
+    AddPassword, Command, DeleteUser, HashingAlgorithm, Name, PasswordHash, PutUser,
+    SetOldPassword, SetUserLimits,
 };
 
 use super::{Backend, Limits, OperationError, Operations, Result, clean_tags, named_limits};
@@ -100,6 +101,22 @@ impl<B: Backend> UserHandle<B> {
         self.backend.commit(Command::PutUser(PutUser {
             must_exist: true,
             ..put(&self.name, password, tags)
+        }))
+    }
+
+    /// Sets a new password, and keeps the current one as the old password.
+    pub fn add_password(self, password: PasswordHash) -> Result {
+        self.backend.commit(Command::AddPassword(AddPassword {
+            user: self.name,
+            password,
+        }))
+    }
+
+    /// Ends the old password, if the user has one.
+    pub fn clear_old_password(self) -> Result {
+        self.backend.commit(Command::SetOldPassword(SetOldPassword {
+            user: self.name,
+            password: None,
         }))
     }
 

@@ -232,6 +232,8 @@ fn delete_vhost(vhost: &VHost) -> Vec<Draft> {
 fn of_command(command: &Command, topology: &Topology, node_type: QueueType) -> Vec<Draft> {
     match command {
         Command::PutUser(it) => put_user(it, topology),
+        Command::AddPassword(it) => vec![("user.password.changed", json!({"name": it.user}))],
+        Command::SetOldPassword(it) => vec![("user.password.changed", json!({"name": it.user}))],
         Command::DeleteUser(it) => vec![("user.deleted", json!({"name": it.name}))],
         Command::SetUserLimits(it) => {
             let key = match it.limits.is_empty() {

@@ -58,6 +58,9 @@ pub struct ConnectionInfo {
     pub client_properties: Box<str>,
     /// The SASL mechanism that authenticated the user.
     pub auth_mechanism: &'static str,
+    /// The [id](leveret_topology::PasswordHash::id) of the stored password that the client has
+    /// shown last, or 0.
+    pub password_id: AtomicU64,
     /// The negotiated channel limit; 0 means none.
     pub channel_max: u16,
     /// The negotiated maximum frame size in bytes.

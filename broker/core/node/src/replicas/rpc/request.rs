@@ -127,6 +127,8 @@ pub enum NodeQuery {
     /// Returns the queues that have stalled parts of transactions, each with its `WaitingParts`.
     /// From cluster version 10 on.
     WaitingParts,
+    /// Returns the node's `OldPasswordClient`s of one user, or of all. From cluster version 10 on.
+    OldPasswordClients(Option<String>),
 }
 
 /// A query of the view of calls. A node gives no answer about a view that is off.

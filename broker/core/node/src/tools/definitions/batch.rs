@@ -42,7 +42,12 @@ fn replaced_hash(step: &ImportStep) -> Option<u64> {
 }
 
 fn is_same_kind(a: &Command, b: &Command) -> bool {
-    let is_of_user = |command| matches!(command, &Command::PutUser(_) | &Command::SetUserLimits(_));
+    let is_of_user = |command| {
+        matches!(
+            command,
+            &Command::PutUser(_) | &Command::SetOldPassword(_) | &Command::SetUserLimits(_)
+        )
+    };
     discriminant(a) == discriminant(b) || is_of_user(a) && is_of_user(b)
 }
 

@@ -37,6 +37,7 @@ fn bound_digests(plans: &mut [ImportPlan]) {
 /// The user and the virtual host that must exist for a command.
 fn needs(command: &Command) -> (Option<&Name>, Option<&Name>) {
     match command {
+        Command::SetOldPassword(set) => (Some(&set.user), None),
         Command::SetUserLimits(set) => (Some(&set.user), None),
         Command::SetPermissions(set) => (Some(&set.user), Some(&set.vhost)),
         Command::SetTopicPermissions(set) => (Some(&set.user), Some(&set.vhost)),

@@ -16,6 +16,9 @@ impl Node {
             }
             NodeQuery::Calls(query) => return self.calls.answer(query),
             NodeQuery::TotalAccount => to_vec(&accounts.node_total()),
+            NodeQuery::OldPasswordClients(user) => {
+                to_vec(&self.admin().own_old_password_clients(user.as_deref()))
+            }
             NodeQuery::QueueAccount(group, queue) => to_vec(&accounts.node_queue(group, queue)),
             NodeQuery::WaitingParts => to_vec(&self.queues().own_stalled_parts()),
             NodeQuery::AuditList(query) => to_vec(&audit.own_list(&query)),
