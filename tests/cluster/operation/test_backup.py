@@ -293,7 +293,6 @@ def test_one_virtual_host_is_restored_beside_others(nodes_of, tmp_path):
     assert list(parse((tmp_path / "orders").read_bytes())[1]) == ["order"]
     with connect(target) as connection:
         connection.channel().queue_declare("in-use")
-    assert "is not empty" in run(target, "restore", tmp_path / "all", code=69)
     for password, words in (("secret", [tmp_path / "orders"]), ("changed", ["--vhost", "orders", tmp_path / "all"])):
         run(target, "restore", *words)
         with connect(target, "orders", f"ann:{password}") as connection:

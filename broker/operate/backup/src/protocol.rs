@@ -13,6 +13,8 @@ use leveret_queue::QueueId;
 use leveret_topology::{ChangeBinding, Command};
 use serde::{Deserialize, Serialize};
 
+use crate::format::SourceQueues;
+
 /// The control commands that [`crate::handle`] answers. The second and fourth move data, and come
 /// too often to be logged.
 pub const VERBS: [&str; 4] = ["backup", "backup_read", "restore", "restore_write"];
@@ -164,14 +166,35 @@ pub(crate) struct CapturedQueue {
     pub(crate) overhead_from: Option<u64>,
 }
 
+/// See [`RestoreStep::Begin`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Begin {
+    /// The size of the largest message.
+    pub(crate) body_bytes_max: u64,
+    /// The virtual hosts to restore.
+    pub(crate) vhosts: Vec<String>,
+    pub(crate) source: Option<SourceQueues>,
+    /// The command has checked the backup against [`Done::existing`].
+    pub(crate) is_compared: bool,
+}
+
+/// The contents of a restore's virtual hosts before the restore.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Existing {
+    /// Their early definitions, without the bindings.
+    pub(crate) definitions: Vec<Command>,
+    pub(crate) totals: Vec<(QueueName, Totals)>,
+}
+
 /// A step of a restore. Each may be repeated.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RestoreStep {
-    /// Starts or resumes the restore. `body_bytes_max` is the size of the largest message.
-    Begin { body_bytes_max: u64 },
+    /// Starts or resumes the restore, and holds those of its virtual hosts that exist.
+    Begin(Begin),
     /// Runs early definitions, and holds each virtual host that they create.
     Define(Vec<Command>),
-    /// Counts the messages of queues.
+    /// Counts the messages of queues, except those that are merged.
     Count(Vec<QueueName>),
     /// Stores a part of a batch that is too large for one request, and answers with a token.
     Stage { token: Option<String> },
@@ -203,6 +226,12 @@ pub(crate) struct Done {
     pub(crate) is_busy: bool,
     /// After `Begin`: all messages are restored, and only `Finish` is left.
     pub(crate) is_filled: bool,
+    /// After `Begin`: nothing has begun, because the backup must first be compared with this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) existing: Option<Existing>,
+    /// After `Count`: the positions of the merged queues, whose counts mean nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) merged: Vec<usize>,
     pub(crate) counts: Vec<u64>,
     /// After [`QueueStep::Finish`]: the exchanges whose bindings were left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -231,7 +260,7 @@ impl Step {
             Step::Open { .. } => backup,
             Step::Read { .. } | Step::Renew { .. } | Step::Close { .. } => backup_read,
             Step::OpenPart { .. } | Step::Part { .. } => backup_read,
-            Step::Restore(_, RestoreStep::Begin { .. } | RestoreStep::Finish(_)) => restore,
+            Step::Restore(_, RestoreStep::Begin(_) | RestoreStep::Finish(_)) => restore,
             Step::RestoreQueue(_, QueueStep::Begin { .. } | QueueStep::Finish(_)) => restore,
             Step::Restore(..) | Step::RestoreQueue(..) | Step::CheckVersion => restore_write,
         }

@@ -96,7 +96,7 @@ impl Procedure {
         Ok(client)
     }
 
-    async fn declare_archive(&self) -> Result<(), Closed> {
+    pub(super) async fn declare_archive(&self) -> Result<(), Closed> {
         let mut client = self.connect(self.member()).await?;
         for (name, kind, replicas) in QUEUES.into_iter().chain([(BALLAST, "classic", None)]) {
             let (queue, exchange) = (short(name)?, short(EXCHANGE)?);

@@ -10,10 +10,11 @@ use super::{Procedure, commands};
 use crate::kernel;
 use crate::world::NodeId;
 
-pub(super) const OUTCOMES: [&str; 4] = [
+pub(super) const OUTCOMES: [&str; 5] = [
     "backup",
     "restore of a virtual host",
     "resumed restore",
+    "restore after a client has declared",
     "restore on an empty node",
 ];
 
@@ -116,6 +117,18 @@ impl Procedure {
             }
         })
         .await;
+        let merges = self.one_in(2);
+        if merges {
+            self.insist("declare before a restore", async || {
+                // An earlier attempt may have created the virtual host.
+                let _ = self.ctl(self.member(), &["add_vhost", VHOST]).await;
+                let permissions = ["set_permissions", "-p", VHOST, "guest", ".*", ".*", ".*"];
+                self.ctl(self.member(), &permissions).await?;
+                let declared = self.declare_archive().await;
+                declared.map_err(|error| error.to_string())
+            })
+            .await;
+        }
         let mut attempts = 0;
         self.insist("restore", async || {
             attempts += 1;
@@ -124,12 +137,14 @@ impl Procedure {
                 .await
             {
                 // The previous attempt has finished, and its last reply was lost.
-                Err(error) if attempts > 1 && error.contains("is not empty") => Ok(()),
+                Err(error) if attempts > 1 && error.contains("already been restored") => Ok(()),
                 result => result.map(drop),
             }
         })
         .await;
-        self.completed(if attempts > 1 {
+        self.completed(if merges {
+            "restore after a client has declared"
+        } else if attempts > 1 {
             "resumed restore"
         } else {
             "restore of a virtual host"

@@ -71,7 +71,7 @@ impl Machine {
             let position = slot.seq_first;
             let queue = self.queues.get_mut(&slot.queue);
             accepts.push(
-                match queue.filter(|queue| queue.settings.is_held() != appends) {
+                match queue.filter(|queue| appends || queue.settings.is_held()) {
                     Some(queue) if appends => {
                         if queue.stream.is_some() {
                             queue.next_seq = queue.next_seq.max(position.min(POSITION_MAX));

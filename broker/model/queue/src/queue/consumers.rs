@@ -91,17 +91,19 @@ impl Queue {
             }
             self.consumers.depart(slot.index);
             self.last_used_ms = ctx.now_ms;
+            self.leave_to_movers(ctx);
             if !ctx.is_armed && self.is_left() {
                 ctx.effects.unused.push(self.id);
             }
-            self.leave_to_movers(ctx);
         }
     }
 
     /// Keeps an auto-delete queue whose remaining consumers are all movers until a client has
     /// consumed again. A mover stops consuming whenever it pauses, reconnects or changes its node.
+    /// The same holds if a restore has disconnected the last consumer.
     fn leave_to_movers(&mut self, ctx: &mut Ctx<'_>) {
-        if !self.settings.auto_delete || !self.had_consumer || self.consumers.attached == 0 {
+        let is_abandoned = self.consumers.attached == 0 && !self.settings.is_held();
+        if !self.settings.auto_delete || !self.had_consumer || is_abandoned {
             return;
         }
         let has_client = self.consumers.iter().any(|(_, consumer)| {

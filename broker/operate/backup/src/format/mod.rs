@@ -48,6 +48,16 @@ pub(crate) struct Start {
     pub(crate) product_version: String,
     /// The only virtual host, or `None` in a backup of everything.
     pub(crate) vhost: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) source: Option<SourceQueues>,
+}
+
+/// Identifies the queues of a backup in the broker that it was taken from.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SourceQueues {
+    pub(crate) cluster_id: String,
+    /// Later queues have higher ids.
+    pub(crate) last_queue: u64,
 }
 
 /// Announces a queue's messages. Messages refer to queues by the order of these records.

@@ -13,6 +13,7 @@ fn start() -> Start {
         cluster: "leveret@host".to_owned(),
         product_version: "0.2.0".to_owned(),
         vhost: None,
+        source: None,
     }
 }
 

@@ -26,9 +26,11 @@ struct Sharing {
     is_delayed: bool,
     counts_overhead: bool,
     state: MessageState,
+    /// The task of the receipts, if the queues need them.
+    task: Option<u64>,
 }
 
-/// The restore of one queue, which is not held.
+/// The restore of a queue that may have other messages, and so needs receipts.
 #[derive(Clone, Copy)]
 pub(super) struct Append {
     /// The id of the restore's task.
@@ -38,21 +40,22 @@ pub(super) struct Append {
 }
 
 /// Builds the entries, which are in order within each group. Returns `None` for a malformed batch.
-/// `overhead_from` has the value in the record of each queue.
+/// `overhead_from` has the value in the record of each queue, and `appends` has an item for each.
 pub(super) fn entries(
     batch: &[u8],
     queues: &[Arc<QueueInfo>],
     overhead_from: &[Option<u64>],
     node: &Node,
-    append: Option<Append>,
+    appends: &[Option<Append>],
 ) -> Option<Vec<(GroupId, EntryBuilder)>> {
     // The leader stores the times of restored messages as they are, so they are queue times.
     let time = node.queue_time();
     let (now_ms, from_wall_ms) = (time.now_ms(), time.wall_offset_ms().saturating_neg());
     let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
     let mut full = Vec::new();
-    // Messages that keep the size of their bodies have entries of their own, which go first.
-    let mut open: BTreeMap<(GroupId, bool), EntryBuilder> = BTreeMap::new();
+    // Messages that keep the size of their bodies have entries of their own, which go first. An
+    // entry has receipts for all its messages or for none.
+    let mut open: BTreeMap<(GroupId, Option<u64>, bool), EntryBuilder> = BTreeMap::new();
     let is_stream = |place: &Place| {
         let queue = queues.get(place.queue as usize);
         queue.is_some_and(|queue| queue.kind == QueueType::Stream)
@@ -60,8 +63,7 @@ pub(super) fn entries(
     let mut batch = ByteReader::new(batch);
     let mut add_record = |mut record: MessageRecord<'_>| {
         record.time_ms = record.time_ms.saturating_add_signed(from_wall_ms);
-        if append.is_some_and(|append| append.had_messages) {
-            // The times in a stream must not fall.
+        if record.chunk_end.is_some() && had_messages(appends, record.places.first()?) {
             record.time_ms = now_ms;
         }
         let (chunk, last_position) = (
@@ -71,7 +73,7 @@ pub(super) fn entries(
         if chunk.is_some() {
             record.places.truncate(1);
         }
-        let copies = copies(&record, queues, overhead_from, now_ms, append.is_some())?;
+        let copies = copies(&record, queues, overhead_from, now_ms, appends)?;
         for (sharing, positions) in copies {
             let message = NewMessage {
                 exchange: record.exchange,
@@ -98,7 +100,7 @@ pub(super) fn entries(
                 for &(queue, position) in &positions {
                     node.backup()
                         .add_restored_keys(entry, by_id[&queue], &message);
-                    if let Some(Append { task, .. }) = append {
+                    if let Some(task) = sharing.task {
                         Receipt::Append { task, position }.add_to(entry, queue, true);
                     }
                 }
@@ -108,7 +110,7 @@ pub(super) fn entries(
                 {
                     let is_added = entry.weight() < ENTRY_BYTES
                         && entry.restore_chunk(place, chunk, sharing.redelivered);
-                    if let Some(Append { task, .. }) = append.filter(|_| is_added) {
+                    if let Some(task) = sharing.task.filter(|_| is_added) {
                         let position = last + 1;
                         Receipt::Append { task, position }.add_to(entry, place.0, true);
                     }
@@ -123,9 +125,10 @@ pub(super) fn entries(
                         add_keys,
                     )
             };
-            let key = (sharing.group, sharing.counts_overhead);
+            let key = (sharing.group, sharing.task, sharing.counts_overhead);
             if !add(open.entry(key).or_default()) {
-                let finished = [(sharing.group, false), key].map(|key| open.remove(&key));
+                let finished =
+                    [(sharing.group, sharing.task, false), key].map(|key| open.remove(&key));
                 full.extend(
                     finished
                         .into_iter()
@@ -153,8 +156,14 @@ pub(super) fn entries(
             _ => add_record(record)?,
         }
     }
-    full.extend(open.into_iter().map(|((group, _), entry)| (group, entry)));
+    full.extend(open.into_iter().map(|((group, ..), entry)| (group, entry)));
     Some(full)
+}
+
+/// Whether a place's queue had messages of its own. The times in a stream must not fall.
+fn had_messages(appends: &[Option<Append>], place: &Place) -> bool {
+    let append = appends.get(place.queue as usize).copied().flatten();
+    append.is_some_and(|append| append.had_messages)
 }
 
 /// The record of one message of a chunk.
@@ -177,13 +186,15 @@ fn copies(
     queues: &[Arc<QueueInfo>],
     overhead_from: &[Option<u64>],
     now_ms: u64,
-    is_one_queue: bool,
+    appends: &[Option<Append>],
 ) -> Option<BTreeMap<Sharing, Vec<(QueueId, u64)>>> {
     let mut copies: BTreeMap<Sharing, Vec<(QueueId, u64)>> = BTreeMap::new();
     for place in &record.places {
         let queue = queues.get(place.queue as usize)?;
+        let task = appends.get(place.queue as usize)?.map(|append| append.task);
         // A queue that would drop a dead letter gets a ready message.
-        let would_drop = is_one_queue && place.state.is_dead_letter() && drops_dead_letters(queue);
+        let would_drop =
+            task.is_some() && place.state.is_dead_letter() && drops_dead_letters(queue);
         let from = overhead_from.get(place.queue as usize).copied().flatten();
         let sharing = Sharing {
             counts_overhead: from.is_some_and(|from| place.position >= from),
@@ -192,9 +203,10 @@ fn copies(
                 false => place.state,
             },
             group: queue.group,
+            task,
             // A stream's consumers seek by time. Elsewhere the time only starts the TTL.
             time_ms: match queue.kind {
-                QueueType::Stream => record.time_ms,
+                QueueType::Stream if !had_messages(appends, place) => record.time_ms,
                 _ => now_ms,
             },
             ttl_ms: place.ttl_ms.filter(|_| !would_drop),

@@ -3,6 +3,7 @@
 mod batch;
 mod holders;
 mod leases;
+mod merge;
 mod neighbours;
 mod notes;
 mod one_queue;
@@ -72,7 +73,7 @@ pub fn handle(node: &Node, request: &Request) -> Result<Output, Failure> {
         Step::Part { token, step } => parts.with(&token, |part| part.run(node, step))??,
         Step::Restore(id, step) => {
             match step {
-                RestoreStep::Begin { .. } => note_step("started", id.vhost.as_deref()),
+                RestoreStep::Begin(_) => note_step("started", id.vhost.as_deref()),
                 RestoreStep::Finish(_) => note_step("finished", id.vhost.as_deref()),
                 _ => {}
             }

@@ -104,6 +104,23 @@ fn fill(node: &Node, entries: Vec<(u32, EntryBuilder)>) -> Result<(), Failure> {
     }
 }
 
+/// Gives a merged queue those parts of a note that hold beside its own state. Returns a remark on
+/// each stored offset or sequence that it leaves out.
+pub(super) fn merge(
+    node: &Node,
+    queue: &QueueInfo,
+    note: &[u8],
+    had_messages: bool,
+) -> Result<Vec<String>, Failure> {
+    if queue.kind == QueueType::Stream {
+        return merge_tracking(node, queue, note, &[], had_messages);
+    }
+    if matches!(Note::decode(note), Some(Note::Keys { .. })) {
+        restore(node, queue, note)?;
+    }
+    Ok(Vec::new())
+}
+
 /// Gives an existing stream the stored offsets and publisher sequences of a note, except those that
 /// could cost a message. Returns a remark on each exception. `publishers` are connected to it.
 pub(super) fn merge_tracking(

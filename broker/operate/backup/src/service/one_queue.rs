@@ -406,7 +406,7 @@ impl Restore<'_> {
             &[queue],
             overhead_from,
             data,
-            Some(append),
+            &[Some(append)],
         )?;
         progress.done = progress.done.max(messages.end);
         self.save(revision, Some(progress))

@@ -50,12 +50,17 @@ impl Source {
             .await_current_metadata()
             .map_err(temporary)?;
         let captured_ms = node.queue_time().now_ms();
+        let last_queue = super::merge::last_queue(node.topology().queues());
         let start = Start {
             id: node.new_name(""),
             created_ms: node.queue_time().to_wall(captured_ms),
             cluster: node.base().cluster_name(),
             product_version: env!("CARGO_PKG_VERSION").to_owned(),
             vhost: vhost.clone(),
+            source: Some(crate::format::SourceQueues {
+                cluster_id: node.admin().overview().cluster_id(),
+                last_queue,
+            }),
         };
         let topology = node.topology();
         if let Some(name) = &vhost {

@@ -2,7 +2,7 @@
 //!
 //! All progress is on the target, so a restore resumes through any node. A marker names
 //! the restore, an operator policy holds its virtual hosts, and the length of a held queue says how
-//! many of its messages are there.
+//! many of its messages are there, unless the queue is [merged](super::merge).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,18 +14,19 @@ use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
-    Command, DeclareQueue, DeleteUser, GUEST, Name, QueueInfo, QueueType, RestoreHold, Topology,
-    VHost, setting,
+    Command, DeclareQueue, DeleteUser, GUEST, Name, QueueInfo, QueueType, RestoreHold,
+    SessionChange, Topology, VHost, setting,
 };
 use serde::{Deserialize, Serialize};
 
 use super::batch::{self, Append};
 use super::leases::Leases;
+use super::merge::{self, Merge, is_occupied};
 use super::neighbours::{Neighbours, Origin};
 use super::{notes, refused, temporary};
-use crate::definitions::{Phase, describe, is_built_in, may_skip, phase, user_of, vhost_of};
+use crate::definitions::{Phase, describe, may_skip, phase, user_of, vhost_of};
 use crate::format::PAYLOAD_BYTES_MAX;
-use crate::protocol::{Done, QueueName, RestoreId, RestoreStep};
+use crate::protocol::{Begin, Done, QueueName, RestoreId, RestoreStep, malformed};
 
 /// How long staged parts of a batch wait for the next one.
 const STAGE_LEASE: Duration = Duration::from_secs(60);
@@ -40,6 +41,11 @@ struct Marker {
     restore: RestoreId,
     /// All messages are restored, and virtual hosts may have been released.
     is_filled: bool,
+    /// The virtual hosts that are being held, and that `merge` does not cover yet.
+    #[serde(default)]
+    holding: Vec<String>,
+    #[serde(default)]
+    merge: Merge,
 }
 
 fn marker(topology: &Topology) -> Option<Marker> {
@@ -56,49 +62,75 @@ pub(super) fn run(
         .await_current_metadata()
         .map_err(temporary)?;
     let ours = marker(&node.topology()).filter(|marker| marker.restore == *id);
-    let is_filled = ours.map(|marker| marker.is_filled);
-    let mut done = Done::default();
-    match (step, is_filled) {
-        (RestoreStep::Begin { body_bytes_max }, _) => {
-            done.is_filled = begin(node, id, is_filled, body_bytes_max)?;
+    let done = match (step, ours) {
+        (RestoreStep::Begin(request), ours) => {
+            let done = begin(node, id, ours, &request)?;
             node.extension::<Neighbours>().clear();
+            done
         }
-        (RestoreStep::Finish(commands), Some(_)) => done.remarks = finish(node, id, &commands)?,
-        (_, None | Some(true)) => {
+        (RestoreStep::Finish(commands), Some(marker)) => Done {
+            remarks: finish(node, marker, &commands)?,
+            ..Done::default()
+        },
+        (step, Some(marker)) if !marker.is_filled && marker.holding.is_empty() => {
+            fill(node, &marker.merge, step, data)?
+        }
+        _ => {
             return Err(refused(
                 "another command has finished or replaced this restore",
             ));
         }
-        (RestoreStep::Define(commands), _) => define(node, commands)?,
-        (RestoreStep::Count(names), _) => {
-            let counts = node.backup().count_ready(&held_queues(node, &names)?);
-            done.counts = counts.map_err(temporary)?;
+    };
+    await_durable(node)?;
+    Ok(done)
+}
+
+/// Runs a step between the first and the last.
+fn fill(node: &Node, merge: &Merge, step: RestoreStep, data: Vec<u8>) -> Result<Done, Failure> {
+    let mut done = Done::default();
+    match step {
+        RestoreStep::Begin(_) | RestoreStep::Finish(_) => return Err(malformed(())),
+        RestoreStep::Define(commands) => define(node, commands)?,
+        RestoreStep::Count(names) => {
+            let queues = held_queues(node, &names)?;
+            done.counts = node.backup().count_ready(&queues).map_err(temporary)?;
+            let is_merged = |at: &usize| merge.append_to(&queues[*at]).is_some();
+            done.merged = (0..queues.len()).filter(is_merged).collect();
         }
-        (RestoreStep::Stage { token }, _) => done.token = Some(stage(node, token, &data)?),
-        (
-            RestoreStep::Write {
-                token,
-                queues,
-                overhead_from,
-            },
-            _,
-        ) => {
+        RestoreStep::Stage { token } => done.token = Some(stage(node, token, &data)?),
+        RestoreStep::Write {
+            token,
+            queues,
+            overhead_from,
+        } => {
             let queues = held_queues(node, &queues)?;
-            write(node, token, &queues, &overhead_from, data, None)?
+            let appends = Vec::from_iter(queues.iter().map(|queue| merge.append_to(queue)));
+            write(node, token, &queues, &overhead_from, data, &appends)?
         }
-        (RestoreStep::Note(name), _) => {
+        RestoreStep::Note(name) => {
             for queue in held_queues(node, &[name])? {
-                notes::restore(node, &queue, &data)?;
+                match merge.append_to(&queue) {
+                    Some(append) => {
+                        done.remarks = notes::merge(node, &queue, &data, append.had_messages)?
+                    }
+                    None => notes::restore(node, &queue, &data)?,
+                }
             }
         }
-        (RestoreStep::Pause(name), _) => {
+        RestoreStep::Pause(name) => {
             for queue in held_queues(node, &[name])? {
                 pause(node, &queue)?;
             }
         }
-        (RestoreStep::SetOffset(name, offset), _) => set_offset(node, name, offset)?,
+        RestoreStep::SetOffset(name, offset) => {
+            for stream in held_queues(node, &[name])? {
+                // The purge would drop the own messages of a merged queue.
+                if merge.append_to(&stream).is_none() {
+                    set_offset(node, &stream, offset)?;
+                }
+            }
+        }
     }
-    await_durable(node)?;
     Ok(done)
 }
 
@@ -142,27 +174,21 @@ pub(super) fn failure(object: &str, refusal: &leveret_topology::Refusal) -> Fail
     }
 }
 
-fn set_marker(node: &Node, id: &RestoreId, is_filled: bool) -> Result<(), Failure> {
-    let restore = id.clone();
-    let marker = serde_json::json!(Marker { restore, is_filled });
-    apply(node, &Command::SetRestoreMarker(marker))
+fn set_marker(node: &Node, marker: &Marker) -> Result<(), Failure> {
+    apply(node, &Command::SetRestoreMarker(serde_json::json!(marker)))
 }
 
-fn is_occupied(vhost: &VHost) -> bool {
-    vhost.queue_count() > 0 || !vhost.exchanges().iter().all(|e| is_built_in(e))
-}
-
-/// Checks that the target is empty or holds this restore, whose marker says `is_filled`. Returns
-/// whether only the last step is left.
+/// Starts the restore, or resumes the one that has the marker `ours`.
 fn begin(
     node: &Node,
     id: &RestoreId,
-    is_filled: Option<bool>,
-    body_bytes_max: u64,
-) -> Result<bool, Failure> {
-    check_message_size(node, body_bytes_max)?;
+    ours: Option<Marker>,
+    request: &Begin,
+) -> Result<Done, Failure> {
+    check_message_size(node, request.body_bytes_max)?;
+    let mut done = Done::default();
     let topology = node.topology();
-    if is_filled.is_none()
+    if ours.is_none()
         && let Some(held) = topology.vhosts().find(|vhost| is_held(vhost))
     {
         return Err(refused(format!(
@@ -170,22 +196,46 @@ fn begin(
             held.name().as_str()
         )));
     }
-    let is_wanted = |vhost: &&VHost| id.vhost.as_deref().is_none_or(|name| vhost.name() == name);
-    let occupied = topology.vhosts().filter(is_wanted);
-    let occupied: Vec<&VHost> = occupied.filter(|vhost| is_occupied(vhost)).collect();
-    if is_filled == Some(true) && !occupied.is_empty() {
-        return Ok(true);
+    let existing = Vec::from_iter(
+        request
+            .vhosts
+            .iter()
+            .filter_map(|name| topology.vhost(name)),
+    );
+    let is_filled = ours.as_ref().is_some_and(|marker| marker.is_filled);
+    if is_filled && existing.iter().any(|vhost| is_occupied(vhost)) {
+        done.is_filled = true;
+        return Ok(done);
     }
-    if let Some(vhost) = occupied.iter().find(|vhost| !is_held(vhost)) {
-        return Err(refused(format!(
-            "the target is not empty: vhost {:?} has queues or exchanges. Delete them, or restore \
-             another virtual host with --vhost",
-            vhost.name().as_str()
-        )));
-    }
+    let name_of = |vhost: &&VHost| vhost.name().to_string();
+    let open = Vec::from_iter(existing.into_iter().filter(|vhost| !is_held(vhost)));
+    let occupied = Vec::from_iter(open.iter().filter(|vhost| is_occupied(vhost)).map(name_of));
+    let open = Vec::from_iter(open.iter().map(name_of));
     drop(topology);
-    set_marker(node, id, false)?;
-    Ok(false)
+    merge::check(node, request, &occupied)?;
+    if !occupied.is_empty() && !request.is_compared {
+        done.existing = Some(merge::existing(node, &occupied)?);
+        return Ok(done);
+    }
+    let mut marker = ours.filter(|_| !is_filled).unwrap_or_else(|| Marker {
+        restore: id.clone(),
+        is_filled: false,
+        holding: Vec::new(),
+        merge: Merge::default(),
+    });
+    marker.holding.extend(open.iter().cloned());
+    marker.holding.sort_unstable();
+    marker.holding.dedup();
+    set_marker(node, &marker)?;
+    // Clients can declare and publish until the hold, so only then are the merged queues known.
+    for vhost in open {
+        apply(node, &RestoreHold::Held.impose(&vhost.into()))?;
+    }
+    for vhost in std::mem::take(&mut marker.holding) {
+        marker.merge.add(node, &vhost)?;
+    }
+    set_marker(node, &marker)?;
+    Ok(done)
 }
 
 fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
@@ -217,10 +267,22 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
     let now_ms = node.queue_time().now_ms();
     let restored = sessions
         .into_iter()
+        .map(|command| without_replaced_retained(node, command))
         .map(|command| crate::sessions::restored(command, now_ms))
         .collect::<Result<Vec<_>, _>>()
         .and_then(|all| node.metadata().submit_sessions(&all));
     restored.map_err(|refusal| failure("the MQTT sessions", &refusal))
+}
+
+/// Leaves out the retained messages of the topics that have one, which is newer than the backup's.
+fn without_replaced_retained(node: &Node, mut command: Command) -> Command {
+    if let Command::ChangeSession(session) = &mut command
+        && let SessionChange::Save { retained, .. } = &mut session.change
+        && let Some(vhost) = node.topology().vhost(&session.vhost)
+    {
+        retained.retain(|message| !vhost.stored().is_retained(&message.key));
+    }
+    command
 }
 
 fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {
@@ -266,6 +328,8 @@ fn held_queues(node: &Node, names: &[QueueName]) -> Result<Vec<Arc<QueueInfo>>, 
     let held = |(vhost, name): &QueueName| {
         let queue = topology.queue(vhost, name);
         let queue = queue.filter(|queue| RestoreHold::of_queue(queue) == Some(RestoreHold::Held));
+        // An exclusive queue is about to end with its connection.
+        let queue = queue.filter(|queue| !queue.is_exclusive());
         queue.cloned().ok_or_else(|| {
             temporary(format!(
                 "queue {name:?} of vhost {vhost:?} is gone, or the operator policy {} \
@@ -300,7 +364,7 @@ pub(super) fn write(
     queues: &[Arc<QueueInfo>],
     overhead_from: &[Option<u64>],
     mut data: Vec<u8>,
-    append: Option<Append>,
+    appends: &[Option<Append>],
 ) -> Result<(), Failure> {
     if token.is_some() {
         let token = stage(node, token, &data)?;
@@ -321,7 +385,7 @@ pub(super) fn write(
         }
         leveret_host::thread::sleep(Duration::from_millis(50));
     }
-    let entries = batch::entries(&data, queues, overhead_from, node, append);
+    let entries = batch::entries(&data, queues, overhead_from, node, appends);
     drop(data);
     let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
     match node.backup().fill(entries).map_err(temporary)? {
@@ -335,7 +399,7 @@ pub(super) fn write(
 
 /// Moves an empty stream to `next_offset`. The log records offsets only with messages, so this
 /// enqueues a placeholder at the offset before it and purges the stream.
-fn set_offset(node: &Node, name: QueueName, next_offset: u64) -> Result<(), Failure> {
+fn set_offset(node: &Node, stream: &Arc<QueueInfo>, next_offset: u64) -> Result<(), Failure> {
     let placeholder = NewMessage {
         exchange: &[],
         routing_key: &[],
@@ -346,26 +410,24 @@ fn set_offset(node: &Node, name: QueueName, next_offset: u64) -> Result<(), Fail
         priority: 0,
         time_ms: node.queue_time().now_ms(),
     };
-    for stream in held_queues(node, &[name])? {
-        let mut entry = EntryBuilder::default();
-        if entry.restore(&[(stream.id.0, next_offset)], &placeholder, false) {
-            // The stream refuses the placeholder if an earlier attempt has enqueued it.
-            node.backup()
-                .fill(vec![(stream.group, entry)])
-                .map_err(temporary)?;
-        }
-        let purged = node.queues().purge_and_wait(&stream);
-        purged.ok_or_else(|| temporary("a stream has no leader"))?;
+    let mut entry = EntryBuilder::default();
+    if entry.restore(&[(stream.id.0, next_offset)], &placeholder, false) {
+        // The stream refuses the placeholder if an earlier attempt has enqueued it.
+        node.backup()
+            .fill(vec![(stream.group, entry)])
+            .map_err(temporary)?;
     }
+    let purged = node.queues().purge_and_wait(stream);
+    purged.ok_or_else(|| temporary("a stream has no leader"))?;
     Ok(())
 }
 
 /// Returns a line for each user who has got the default password.
-fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<Vec<String>, Failure> {
+fn finish(node: &Node, mut marker: Marker, commands: &[Command]) -> Result<Vec<String>, Failure> {
     let mut remarks = Vec::new();
     // Restoring one virtual host changes no existing user.
     let mut kept: BTreeSet<Name> = BTreeSet::new();
-    if id.vhost.is_some() {
+    if marker.restore.vhost.is_some() {
         kept.extend(node.topology().users().map(|user| user.name.clone()));
     }
     for command in commands {
@@ -385,10 +447,18 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<Vec<Strin
             apply(node, command)?;
         }
     }
-    if id.vhost.is_none() {
+    if marker.restore.vhost.is_none() {
         remove_default_user(node, commands)?;
     }
-    set_marker(node, id, true)?;
+    if !marker.is_filled {
+        let topology = node.topology();
+        let held = topology.vhosts().filter(|vhost| is_held(vhost));
+        let record = merge::record_restored(&topology, held);
+        drop(topology);
+        apply(node, &record)?;
+    }
+    marker.is_filled = true;
+    set_marker(node, &marker)?;
     let held: Vec<Name> = {
         let topology = node.topology();
         let held = topology.vhosts().filter(|vhost| is_held(vhost));

@@ -1,6 +1,7 @@
 //! The commands `leveret backup` and `leveret restore`.
 
 mod backup;
+mod conflicts;
 mod input;
 mod limits;
 mod links;

@@ -7,9 +7,9 @@ use leveret_topology::Command;
 
 use super::input::{Contents, Input};
 use super::send::{BATCH_QUEUES, Target, name_of, send_messages, with_retries};
-use super::{Client, Options, Progress, limits, links, list, one_queue, with_note};
+use super::{Client, Options, Progress, conflicts, limits, links, list, one_queue, with_note};
 use crate::format::QueueRecord;
-use crate::protocol::{Done, QueueName, RestoreId, RestoreStep, Step};
+use crate::protocol::{Begin, Done, Existing, QueueName, RestoreId, RestoreStep, Step};
 
 /// Definitions per request.
 const DEFINITIONS_MAX: usize = 256;
@@ -38,8 +38,9 @@ pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), 
     if let Some(name) = queue {
         return one_queue::run(options, client, &input, contents, name, progress);
     }
-    if !options.matches.get_flag("allow-drops") {
-        limits::check(&contents).map_err(unchanged)?;
+    let allows_drops = options.matches.get_flag("allow-drops");
+    if !allows_drops {
+        limits::check(&contents, &Existing::default()).map_err(unchanged)?;
     }
     let has_pauses = links::decide(options, &mut contents.late, progress).map_err(unchanged)?;
     if has_pauses || contents.has_states {
@@ -55,8 +56,38 @@ pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), 
         .map(|totals| totals.body_bytes_max)
         .max()
         .unwrap_or(0);
-    let begin = Step::Restore(id.clone(), RestoreStep::Begin { body_bytes_max });
-    let is_filled = client.start(&begin)?.is_filled;
+    let vhosts = contents.early.iter().filter_map(|command| match command {
+        Command::PutVhost(put) => Some(put.name.to_string()),
+        _ => None,
+    });
+    let request = Begin {
+        body_bytes_max,
+        vhosts: vhosts.collect(),
+        source: contents.start.source.clone(),
+        is_compared: false,
+    };
+    let mut begin = |is_compared| {
+        let step = RestoreStep::Begin(Begin {
+            is_compared,
+            ..request.clone()
+        });
+        client.start(&Step::Restore(id.clone(), step))
+    };
+    let mut begun = begin(false)?;
+    if let Some(existing) = begun.existing.take() {
+        let differences = conflicts::check(&contents, &existing).map_err(unchanged)?;
+        if !allows_drops {
+            limits::check(&contents, &existing).map_err(unchanged)?;
+        }
+        begun = begin(true)?;
+        for difference in differences {
+            progress.error(&format!(
+                "Warning: the existing declaration stays, and the backup's differs: {}.",
+                leveret_ctl::format::escaped(&difference)
+            ));
+        }
+    }
+    let is_filled = begun.is_filled;
     let restore = Restore {
         client,
         id,
@@ -122,24 +153,36 @@ impl Restore {
                 self.call(RestoreStep::SetOffset(name_of(queue), offset), &[])?;
             }
         }
-        send_messages(&self.input, &self.contents, self, self.count()?, progress)?;
-        if self.count()?.iter().sum::<u64>() != self.contents.messages() {
+        let skip = self.count()?.into_iter().map(Option::unwrap_or_default);
+        send_messages(&self.input, &self.contents, self, skip.collect(), progress)?;
+        let mut counts = self.contents.queues.iter().zip(self.count()?);
+        let is_short = |(queue, count): (&Option<QueueRecord>, Option<u64>)| {
+            queue
+                .as_ref()
+                .zip(count)
+                .is_some_and(|(queue, count)| count < queue.messages)
+        };
+        if counts.any(is_short) {
             let text = "queues lost messages during the restore";
             return Err(Failure::new(exit::TEMPORARY, text));
         }
         Ok(())
     }
 
-    /// Returns the number of messages that each queue of the file has on the target.
-    fn count(&self) -> Result<Vec<u64>, Failure> {
-        let mut present = vec![0; self.contents.queues.len()];
+    /// Returns the number of messages that each queue of the file has on the target. It is `None`
+    /// for a merged queue, which recognises the messages that it already has.
+    fn count(&self) -> Result<Vec<Option<u64>>, Failure> {
+        let mut present = vec![None; self.contents.queues.len()];
         let queues = self.contents.queues.iter().zip(&mut present);
         let queues = queues.filter_map(|(queue, count)| Some((queue.as_ref()?, count)));
         let mut queues: Vec<_> = queues.filter(|(queue, _)| queue.messages > 0).collect();
         for chunk in queues.chunks_mut(BATCH_QUEUES) {
             let names = chunk.iter().map(|(queue, _)| name_of(queue)).collect();
-            let counts = self.call(RestoreStep::Count(names), &[])?.counts;
-            for ((queue, present), count) in chunk.iter_mut().zip(counts) {
+            let Done { counts, merged, .. } = self.call(RestoreStep::Count(names), &[])?;
+            for (at, ((queue, present), count)) in chunk.iter_mut().zip(counts).enumerate() {
+                if merged.binary_search(&at).is_ok() {
+                    continue;
+                }
                 if count > queue.messages {
                     let QueueRecord { vhost, name, .. } = queue;
                     let text = format!(
@@ -147,7 +190,7 @@ impl Restore {
                     );
                     return Err(Failure::new(exit::UNAVAILABLE, text));
                 }
-                **present = count;
+                **present = Some(count);
             }
         }
         Ok(present)
