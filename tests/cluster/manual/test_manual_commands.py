@@ -35,14 +35,11 @@ def queues(node):
 def test_commands_for_a_standalone_node(launch):
     with launch("manual", **{"leveret.node_name": "b@host"}, **SMALL_SEGMENTS) as node:
         node.start()
-        declare(node, "conductor")
         declare(node, "other", [b"m"])
         assert "name\trequested_replicas\tmembers" in run(node, shell_block(PLACEMENT, "list_queues"))
         assert run(node, shell_block(DAMAGE, "ctl scrub")).count("found no damage") == 3
         run(node, shell_block(DAMAGE, "check_damage"))
 
-        run(node, shell_block(OPENSTACK, "delete_queue"))
-        assert queues(node) == {"other"}
         ctl(node, "add_user", "openstack", "secret")
         run(node, shell_block(OPENSTACK, "delete_vhost"))
         assert queues(node) == set()

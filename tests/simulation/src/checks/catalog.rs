@@ -73,6 +73,7 @@ names! {
     GroupActive = "a consumer group has two active members",
     HeldOnce = "a message is delivered while a consumer holds it",
     Intact = "a message is not intact",
+    MadeDurableKept = "a queue that has become durable loses a message",
     JobAckedOnce = "a job is delivered after a transaction has acked it",
     JobResult = "a message job has lost, repeated or reordered messages",
     KeyConcurrency = "a leader exceeds the concurrency of a key",

@@ -66,7 +66,21 @@ impl Connection {
         vhost: &str,
         dialect: Option<Box<dyn Dialect>>,
     ) -> Result<Connection> {
-        let login = login(vhost);
+        Self::open_as(cx, node, vhost, login(vhost).name, dialect).await
+    }
+
+    /// Like [`Self::open_with`], with this `connection_name`.
+    pub(super) async fn open_as(
+        cx: &Context,
+        node: NodeId,
+        vhost: &str,
+        name: &str,
+        dialect: Option<Box<dyn Dialect>>,
+    ) -> Result<Connection> {
+        let login = Login {
+            name,
+            ..login(vhost)
+        };
         let open = async {
             let lost = |error: std::io::Error| Closed::Lost(error.to_string());
             let Some(mut dialect) = dialect else {

@@ -48,6 +48,7 @@ features! {
     DeliveryLimits = "delivery limits",
     DeliveryRates = "delivery rates",
     Disconnects = "client disconnects",
+    DurableRedeclares = "queues that become durable",
     Exchanges = "exchange types",
     ExchangeShovels = "shovels from exchanges",
     Expiration = "message expiration",

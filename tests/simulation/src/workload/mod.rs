@@ -17,6 +17,7 @@ mod draw;
 pub(crate) mod features;
 mod jobs;
 mod lifetimes;
+mod made_durable;
 mod metadata;
 mod methods;
 mod moves;
@@ -80,6 +81,7 @@ pub(crate) struct Workload {
     mqtt: mqtt::Mqtt,
     device: Device,
     transfers: transfers::Transfers,
+    made_durable: made_durable::MadeDurable,
     stream_clients: stream_protocol::StreamClients,
     /// The queues that must be gone at the end, each with the storage that its deletion relies on.
     temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
@@ -129,6 +131,7 @@ impl Workload {
             metadata: Rc::default(),
             mqtt: Default::default(),
             transfers: Default::default(),
+            made_durable: Default::default(),
             stream_clients: Default::default(),
             device: Device::new(has_mqtt_settings),
             temporary_queues: RefCell::default(),
@@ -242,6 +245,9 @@ impl Workload {
         clients.push(world.spawn(stream_protocol::run(cx.clone())));
         if cx.uses(Feature::CallView, 2) {
             clients.push(world.spawn(calls::run(cx.clone())));
+        }
+        if cx.uses(Feature::DurableRedeclares, 2) {
+            clients.push(world.spawn(made_durable::run(cx.clone())));
         }
         if cx.uses(Feature::RecentHistory, 2) {
             clients.push(world.spawn(recent::run(cx.clone())));

@@ -84,6 +84,8 @@ pub enum Question {
     InUse,
     /// Whether the connection that owns an exclusive queue is still open.
     Owner,
+    /// A wait until a queue has become durable with its messages.
+    Durable,
 }
 
 /// Consumers, with their groups, whose connection ended before it saw the answer to their attach.

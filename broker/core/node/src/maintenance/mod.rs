@@ -240,7 +240,9 @@ fn maintain(storage: &Storage, mut reclaimer: Reclaimer, mut give_way: GiveWay, 
         sweeper.run_if_due(queues);
         give_way.run();
         reclaimer.run_if_due();
-        shared.await_poll(POLL_INTERVAL);
+        if !storage.save_backlogs() {
+            shared.await_poll(POLL_INTERVAL);
+        }
     }
     base.queue_time.poll(true);
 }

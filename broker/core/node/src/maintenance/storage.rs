@@ -96,6 +96,17 @@ impl Storage {
         self.reclaim(RELOCATE_BYTES_MAX)
     }
 
+    /// Runs a step of making the backlogs of newly durable queues survive a restart. Returns whether
+    /// the next step is due at once. After a failure, the next poll tries again.
+    pub(super) fn save_backlogs(&self) -> bool {
+        let (copied, has_more) = self.queues.journal_backlogs();
+        if !copied.is_empty() && self.reclaim(0).is_ok() {
+            leveret_host::reached("a standalone node saves the backlog of a newly durable queue");
+            self.queues.remove_backlogs(&copied);
+        }
+        has_more
+    }
+
     /// Stores the offsets to which streams have jumped after a crash. Another crash would otherwise
     /// forget the jump, and a clock that was set back would then give lower offsets.
     pub(crate) fn save_stream_offsets(&self) {
@@ -146,6 +157,7 @@ impl Storage {
         if !self.mode.is_standalone() {
             return self.close_store();
         }
+        while self.queues.journal_backlogs().1 {}
         if let Err(error) = self.checkpoint() {
             tracing::warn!(
                 %error,

@@ -108,6 +108,9 @@ impl MetadataLog {
             if let Some(group) = self.queues.group_handle(change.after.group) {
                 group.update(change.after.id.0, new, now_ms, follow_up);
             }
+            if new.durable && !old.durable && !self.queues.is_replicated() {
+                self.queues.add_backlog(&change.after);
+            }
             if change.after.is_ending() && !self.queues.is_replicated() {
                 // If it owes nothing, it is gone before the command is answered.
                 follow_up.unused.push(change.after.id.0);

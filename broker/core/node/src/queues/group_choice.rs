@@ -50,7 +50,9 @@ impl Queues {
             self.cluster()?;
             let topology = self.base.topology();
             let vhost = topology.vhost(&declare.vhost)?;
-            let is_new = topology.queue(&declare.vhost, &declare.name).is_none();
+            // A queue that becomes durable is placed like a new one.
+            let existing = topology.queue(&declare.vhost, &declare.name);
+            let is_new = existing.is_none_or(|queue| durable && !queue.durable);
             let is_stream = vhost.declared_type(declare) == QueueType::Stream;
             drop(topology);
             (is_new && !is_stream).then(|| self.shared_group(usage, durable))?

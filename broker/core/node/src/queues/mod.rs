@@ -10,6 +10,7 @@
 pub(crate) mod amended;
 pub(crate) mod attributes;
 mod availability;
+mod becoming_durable;
 pub(crate) mod changes;
 mod dead_letter;
 pub(crate) mod dedup;
@@ -83,6 +84,7 @@ pub struct Queues {
     dead_letters: DeadLetters,
     transactions: transaction::Transactions,
     stalls: availability::Stalls,
+    backlogs: becoming_durable::Backlogs,
     unused: Weak<dyn UnusedQueues>,
     read_repair: Weak<dyn ReadRepair>,
 }
@@ -111,6 +113,7 @@ impl Queues {
             dead_letters: DeadLetters::new(base),
             transactions: Default::default(),
             stalls: Default::default(),
+            backlogs: Default::default(),
             unused,
             read_repair,
         }

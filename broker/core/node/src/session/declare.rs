@@ -16,7 +16,7 @@ use super::audit::Discard;
 use super::peers::OwnerStatus;
 use super::{ClientSession, Fault};
 use crate::clients::pending_reply::{Answer, Question};
-use crate::queues::group_choice::{QueueUse, is_oslo_connection, is_reply_queue};
+use crate::queues::group_choice::{QueueUse, is_reply_queue};
 
 /// An exchange to declare.
 #[derive(Clone, Debug, Default)]
@@ -131,8 +131,24 @@ impl ClientSession {
                 self.check_queue_share(1)?;
             }
         }
-        let declare = as_existing.unwrap_or_else(|| declare.clone());
-        self.propose_if(is_new, declare.into())
+        let command = if !is_new && as_existing.is_some() && declare.durable && self.makes_durable()
+        {
+            Command::MakeExchangeDurable {
+                vhost: declare.vhost.clone(),
+                name: declare.name.clone(),
+            }
+        } else if is_new {
+            as_existing.unwrap_or_else(|| declare.clone()).into()
+        } else {
+            return self.propose_if(false, as_existing.unwrap_or_else(|| declare.clone()).into());
+        };
+        let (outcome, at) = self.propose_for_outcome(|| command)?;
+        if outcome.exchange.is_none() {
+            // The exchange was deleted before it could become durable.
+            self.asked.clear();
+            return self.find_or_declare_exchange(declare);
+        }
+        Ok(at)
     }
 
     /// Deletes an exchange if it exists.
@@ -272,12 +288,17 @@ impl ClientSession {
             self.asked.clear();
             return self.declare_queue(spec);
         }
-        let (Some(queue), at) = result? else {
-            return Err(Fault::new(
-                ReplyCode::InternalError,
-                "the metadata accepted the declare but returned no queue",
-            ));
+        let (Some(mut queue), at) = result? else {
+            // The queue was deleted before it could become durable.
+            self.asked.clear();
+            return self.declare_queue(spec);
         };
+        if declare.durable && self.is_oslo() {
+            self.await_durable_queue(queue.id)?;
+            // The queue may be in another group now.
+            let current = self.base.topology().queue_by_id(queue.id).cloned();
+            queue = current.unwrap_or(queue);
+        }
         let declared = self.describe(&queue, true, at)?;
         self.counts.queues_declared += 1;
         Ok(declared)
@@ -324,15 +345,11 @@ impl ClientSession {
         if self.base.compatibility().has_lenient_arguments {
             declare.accept_as_rabbitmq_4();
         }
-        let client = self
-            .info
-            .as_ref()
-            .and_then(|info| info.client_name.as_deref());
         let usage = if durable && is_of_session {
             QueueUse::Bulk
         } else if is_reply_queue(name, spec.exclusive || spec.auto_delete, &declare.arguments) {
             QueueUse::Replies
-        } else if client.is_some_and(is_oslo_connection) {
+        } else if self.is_oslo() {
             QueueUse::Requests
         } else {
             QueueUse::Unknown
@@ -364,6 +381,14 @@ impl ClientSession {
             })?;
             if let Some(found) = found {
                 if declare.durable && !found.durable {
+                    if self.makes_durable() {
+                        let command = Command::MakeQueueDurable {
+                            queue: found.id,
+                            group: declare.placement.local,
+                        };
+                        let (outcome, at) = self.propose_for_outcome(|| command)?;
+                        return Ok((outcome.queue, at));
+                    }
                     self.warn_not_durable(found.resource());
                 }
                 self.await_propagation(Some(found.id.0))?;

@@ -66,14 +66,15 @@ impl Machine {
         if meets_deletion {
             outcome.refused.sort_unstable();
         }
-        let (mut has_stream, mut ttls) = (false, 0);
+        let (mut must_journal, mut ttls) = (false, 0);
         for slot in &mut entry.slots {
             if let Some(queue) = self.queues.get_mut(&slot.queue) {
                 slot.seq_first = queue.next_seq;
                 slot.has_default_priority = queue.ready.has_default_priority();
                 queue.next_seq += u64::from(slot.enqueues);
                 // The confirm of a duplicate waits for the journal too, and so for its original.
-                has_stream |= queue.stream.is_some() && (slot.enqueues > 0 || has_keys);
+                must_journal |= (queue.stream.is_some() || queue.was_transient)
+                    && (slot.enqueues > 0 || has_keys);
                 ttls += usize::from(slot.enqueues > 0 && queue.logs_ttl(is_mirrored));
             } else if is_mirrored {
                 // Use an invalid number, so that a scan cannot find these messages if the queue is
@@ -92,8 +93,9 @@ impl Machine {
         } else if !passed_on.is_empty() || entry.hand_on().is_some() {
             entry.record_passed_on(&passed_on);
         }
-        if has_stream {
-            // A stream also journals transient messages.
+        if must_journal {
+            // A stream also journals transient messages, and a route may predate a queue's
+            // durability.
             entry.set_durable();
         }
         if ttls > 0 && (is_mirrored || entry.is_durable()) {

@@ -26,7 +26,7 @@ const READ_MAX: u32 = 256;
 pub(super) const OVERHEAD_BYTES: u64 = 128;
 
 /// Appends an entry to the journal and returns its location.
-type Append<'a> = &'a mut dyn FnMut(Bytes) -> Result<Location, StoreError>;
+pub(super) type Append<'a> = &'a mut dyn FnMut(Bytes) -> Result<Location, StoreError>;
 
 impl Machine {
     /// Returns the state of a queue with all its live messages, including transient and
@@ -149,7 +149,7 @@ impl Machine {
 }
 
 /// The live messages that are tracked one by one instead of in runs.
-fn in_memory(queue: &Queue) -> impl Iterator<Item = &Hot> {
+pub(super) fn in_memory(queue: &Queue) -> impl Iterator<Item = &Hot> {
     let held = queue.consumers.iter().flat_map(|(_, c)| c.held());
     let waiting = queue.ready.parts().flat_map(|(_, hot, _)| hot);
     // Number 0 is a dead letter that the queue refused and never held.
@@ -181,7 +181,7 @@ fn capture_unjournaled(queue: &Queue, state: &mut QueueState) -> QueueCapture {
 }
 
 /// Passes the messages of a run to `visit` until it returns `false`.
-fn read_run(
+pub(super) fn read_run(
     queue: QueueId,
     run: Run,
     store: &dyn Store,

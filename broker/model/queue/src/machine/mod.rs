@@ -9,7 +9,7 @@
 //! | consumers, settles and timers | `leader`, `settles`, `amend`, `dead_letters`, `streams` |
 //! | starting from a checkpoint and a log | `recovery`, `bounds`, `damage` |
 //! | leading a replicated group | `lead`, `handover`, `late_reattach`, `export` |
-//! | memory | `paging`, `shed` |
+//! | memory | `paging`, `shed`, `made_durable` |
 //! | listings and tools | `queue_ref`, `account`, `changes`, `picks`, `backup` |
 
 mod account;
@@ -28,6 +28,7 @@ mod holds;
 mod late_reattach;
 mod lead;
 mod leader;
+mod made_durable;
 mod paging;
 mod picks;
 mod queue_ref;

@@ -52,6 +52,7 @@ impl Queue {
             stream,
             // Only a standalone node has these: see `checkpoint_notes`.
             bounds: _,
+            was_transient: _,
             // The successor derives these from the above.
             delivered_end: _,
             ahead: _,

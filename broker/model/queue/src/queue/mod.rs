@@ -174,6 +174,8 @@ pub(crate) struct Queue {
     has_unlogged_counters: bool,
     /// The log has a horizon for the queue's expired dead letters.
     has_horizon: bool,
+    /// The queue has become durable. A publisher may have routed a message to it before that.
+    pub was_transient: bool,
     /// The delivery limit has come or gone since the counts of the unacked messages were logged.
     has_stale_counts: bool,
     /// `x-expires` has elapsed, and the queue has not been used since.
@@ -290,6 +292,7 @@ impl Queue {
             ledger: None,
             has_unlogged_counters: false,
             has_horizon: false,
+            was_transient: false,
             restored_below: 0,
             returns: Default::default(),
             last_used_ms: now_ms,
@@ -390,6 +393,7 @@ impl Queue {
         if let Some(dead) = &mut self.dead {
             dead.settings_changed();
         }
+        self.was_transient |= settings.durable && !self.settings.durable;
         if settings.delivery_limit.is_some() != self.settings.delivery_limit.is_some() {
             self.mark_counts_stale();
         }

@@ -1,12 +1,14 @@
-//! A local group's part in the compaction of the journal and of the pager.
+//! A local group's part in the compaction of the journal and of the pager, and its other copies of
+//! messages.
 
 use std::collections::BTreeSet;
 
 use leveret_cluster::log::compactor::{Compactable, Messages};
-use leveret_queue::Location;
+use leveret_queue::{Location, QueueId, Seq, StoreError};
 use leveret_replication::RELOCATE_SLICE;
 
 use super::QueueGroup;
+use crate::queues::follow_up::FollowUp;
 
 impl Compactable for QueueGroup {
     fn messages(&self) -> Box<dyn Messages + '_> {
@@ -47,6 +49,31 @@ impl Compactable for Pages<'_> {
 }
 
 impl QueueGroup {
+    /// Runs [`leveret_queue::Machine::journal_slice`]. It fails if it would write under a disk alarm.
+    pub(in crate::queues) fn journal_slice(
+        &self,
+        queue: QueueId,
+        end: Seq,
+        has_disk_alarm: bool,
+    ) -> (Result<bool, StoreError>, FollowUp) {
+        let mut guard = self.state.lock_queue("make_durable", queue);
+        let state = &mut *guard;
+        let log = &mut state.log;
+        let mut append = |entry: bytes::Bytes| {
+            if has_disk_alarm || !log.journal().has_room(entry.len() as u64) {
+                return Err(StoreError("the disk is too full".to_owned()));
+            }
+            let at = log.append(entry, false);
+            Ok(Location(
+                at.map_err(|error| StoreError(error.to_string()))?.to_u64(),
+            ))
+        };
+        let copied = state
+            .machine
+            .journal_slice(queue, end, &*self.store, &mut append);
+        (copied, self.finish(guard))
+    }
+
     /// An estimate of the bytes of the group's journaled messages, counted once for each queue.
     pub(crate) fn journaled_bytes(&self) -> u64 {
         self.state.lock().machine.backlog_bytes()
