@@ -591,7 +591,7 @@ def test_messages_that_expire_during_a_restore_reach_their_dead_letter_queues(no
 
 
 def test_step_is_refused_under_another_verb(node):
-    assert "do not understand" in send_step(node, "backup_read", {"Begin": {"body_bytes_max": 0}})
+    assert "do not understand" in send_step(node, "backup_read", {"Begin": {"body_bytes_max": 0, "vhosts": [], "is_compared": False}})
 
 
 def uri(managed, user):

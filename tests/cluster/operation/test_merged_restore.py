@@ -3,7 +3,20 @@
 import pika
 import pytest
 from harness.cluster import ctl, rows
-from test_backup import BOTH_SIZES, STREAM, connect, depth, drain, fill_backlog, interrupted, nodes_of, numbered, publish, run, take  # noqa: F401
+from test_backup import (  # noqa: F401
+    BOTH_SIZES,
+    STREAM,
+    connect,
+    depth,
+    drain,
+    fill_backlog,
+    interrupted,
+    nodes_of,
+    numbered,
+    publish,
+    run,
+    take,
+)
 
 pytestmark = pytest.mark.leveret_only
 

@@ -167,8 +167,7 @@ pub(crate) struct CapturedQueue {
 }
 
 /// See [`RestoreStep::Begin`].
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Begin {
     /// The size of the largest message.
     pub(crate) body_bytes_max: u64,
