@@ -1,6 +1,7 @@
 //! The procedures of `docs/operate/backup.md`, with the real `leveret backup` and `leveret
 //! restore`.
 
+use leveret_bytes::ClusterFeature;
 use leveret_ctl::remote::Remote;
 use tempfile::tempdir;
 use tokio::sync::{mpsc, oneshot};
@@ -117,7 +118,8 @@ impl Procedure {
             }
         })
         .await;
-        let merges = self.one_in(2);
+        let merges =
+            ClusterFeature::MergedRestores.is_in(self.world.plan().version) && self.one_in(2);
         if merges {
             self.insist("declare before a restore", async || {
                 // An earlier attempt may have created the virtual host.
