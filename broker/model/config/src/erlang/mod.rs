@@ -8,6 +8,7 @@ mod backends;
 mod distribution;
 mod ignored;
 mod log_formats;
+mod misplaced;
 mod parameters;
 mod term;
 mod translate;
@@ -197,7 +198,14 @@ impl Settings {
                 return self.ignore(parameter, origin, (why, weight));
             }
         };
-        if concerns_access(&path) && is_unknown_to_rabbitmq(&path) {
+        if misplaced::is_section(application, name) {
+            return self.warn_of_section(&parameter, name, origin);
+        }
+        let translation = Translation::of(&path, value);
+        let mut keys = translation.values.iter().map(|(key, _)| key);
+        let looks_restrictive = concerns_access(&path)
+            || reason(&path.to_string(), ABSENT) == ABSENT && keys.any(concerns_access);
+        if looks_restrictive && is_unknown_to_rabbitmq(&path) {
             let meant = similar(&path).map(|key| format!(" Did you mean the key `{key}`?"));
             let warning = format!(
                 "{origin}: `{parameter}` has no effect: RabbitMQ ignores it too.{}",
@@ -209,9 +217,13 @@ impl Settings {
             replaces,
             values,
             encrypted,
-        } = Translation::of(&path, value);
+        } = translation;
         let (mut accepted, mut rejected) = (Vec::new(), Vec::new());
         for (key, value) in values {
+            if let Some(section) = misplaced::section_among_options(&key) {
+                self.warn_of_section(&format!("{parameter}.{section}"), section, origin);
+                continue;
+            }
             match self.check_translated(&key, value, origin) {
                 Ok(setting) => accepted.extend(setting),
                 Err(failure) => {
@@ -250,6 +262,18 @@ impl Settings {
             self.all.retain(|set| set.key != synonym);
         }
         self.all.append(&mut accepted);
+    }
+
+    /// Reports that the application `name` has its section at `parameter`, inside another one.
+    fn warn_of_section(&mut self, parameter: &str, name: &str, origin: &str) {
+        let warning = format!(
+            "{origin}: `{parameter}` has no effect: RabbitMQ ignores it too, so its settings and \
+             restrictions do not apply. Make `{}` a section of the file's outermost list",
+            misplaced::application_meant(name)
+        );
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
     }
 
     /// Keeps the term of each static shovel as a setting. The shovel supervisor interprets it.

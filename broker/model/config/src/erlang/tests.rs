@@ -166,3 +166,64 @@ fn parameter_of_an_unknown_log_category_is_ignored() {
     let loaded = load(&[], |all| all.add_terms(terms, "file")).unwrap();
     assert!(loaded.log.category_files.is_empty());
 }
+
+#[test]
+fn misplaced_section_is_a_warning_and_sets_nothing() {
+    let management = "{rabbitmq_management, [{listener, [{port, 7001}]}]}";
+    let with = |terms: &str| load(&[], |all| all.add_terms(terms, "file"));
+    for (terms, misplaced) in [
+        ("[{rabbit, [{heartbeat, 7}, @]}].", management),
+        (
+            "[{rabbit, [{heartbeat, 7}, @]}].",
+            "{mqtt, [{allow_anonymous, true}]}",
+        ),
+        (
+            "[{rabbit, [{heartbeat, 7}, @]}].",
+            r#"{management, [{tcp, [{ip, "0.0.0.0"}]}]}"#,
+        ),
+        (
+            "[{rabbit, [{heartbeat, 7}, @]}].",
+            "{kernel, [{inet_dist_use_interface, {127,0,0,1}}]}",
+        ),
+        (
+            "[{rabbit, [{heartbeat, 7}, @]}].",
+            "{rabbitmq_other, [{users, [a]}]}",
+        ),
+        (
+            "[{rabbit, [{tcp_listen_options, [{backlog, 7}, @]}]}].",
+            management,
+        ),
+        (
+            "[{rabbitmq_stomp, [{implicit_connect, false}, @]}].",
+            "{rabbit, [{loopback_users, []}]}",
+        ),
+        (
+            "[{rabbitmq_management, [{listener, [{port, 7001}, @]}]}].",
+            "{rabbit, [{loopback_users, [a, b]}, {auth_backends, [a]}]}",
+        ),
+    ] {
+        let mut loaded = with(&terms.replace('@', misplaced)).expect(misplaced);
+        let warnings = std::mem::take(&mut loaded.warnings);
+        assert!(
+            matches!(&warnings[..], [only] if only.contains("RabbitMQ ignores it too")),
+            "{misplaced}: {warnings:?}"
+        );
+        assert!(
+            loaded == with(&terms.replace(", @", "")).unwrap(),
+            "{misplaced}"
+        );
+    }
+}
+
+#[test]
+fn restriction_that_rabbitmq_reads_still_stops_the_start() {
+    for terms in [
+        "[{rabbitmq_management, [{listener, [{port, 7001}, {unknown, true}]}]}].",
+        "[{rabbit, [{credential_validator, [{validation_backend, rabbit}]}]}].",
+    ] {
+        assert!(
+            load(&[], |all| all.add_terms(terms, "file")).is_err(),
+            "{terms}"
+        );
+    }
+}
