@@ -64,22 +64,29 @@ class Etcd(Registry):
 
     def start(self) -> None:
         shutil.rmtree(self.folder / "data", ignore_errors=True)
+        self.restart({})
+        self.headers, login = {}, {"name": "root", "password": SECRET}
+        assert self.call("auth/user/add", login)
+        assert self.call("auth/user/grant", {"user": "root", "role": "root"}) and self.call("auth/enable", {})
+        self.headers = {"Authorization": self.call("auth/authenticate", login)["token"]}
+
+    def restart(self, further: dict[str, Any]) -> None:
+        """Keeps the store. With `further` options, this class may be unable to use the server."""
+        self.kill()
         clients, peers = f"https://127.0.0.1:{self.port}", f"http://127.0.0.1:{free_port()}"
         options = {"data-dir": self.folder / "data", "cert-file": self.certificate, "key-file": self.key, "bcrypt-cost": 4}
         options |= {"listen-client-urls": clients, "advertise-client-urls": clients}
         options |= {"listen-peer-urls": peers, "initial-advertise-peer-urls": peers, "initial-cluster": f"default={peers}"}
-        self.run(*(f"--{name}={value}" for name, value in options.items()))
-        self.headers, login = {}, {"name": "root", "password": SECRET}
-        until(lambda: self.call("auth/user/add", login), "etcd has a user")
-        assert self.call("auth/user/grant", {"user": "root", "role": "root"}) and self.call("auth/enable", {})
-        self.headers = {"Authorization": self.call("auth/authenticate", login)["token"]}
+        self.run(*(f"--{name}={value}" for name, value in (options | further).items()))
+        if not further:
+            until(lambda: (self.request("GET", "/health") or {}).get("health") == "true", "etcd has a leader")
 
     def call(self, method: str, body: Any) -> Any:
         return self.request("POST", f"/v3/{method}", body)
 
     def settings(self, _name: str) -> dict[str, Any]:
         endpoints = {"endpoints.1": f"127.0.0.1:{free_port()}", "endpoints.2": f"127.0.0.1:{self.port}"}
-        return self.with_prefix(endpoints | {"username": "root", "password": SECRET, "node_ttl": 3})
+        return self.with_prefix(endpoints | {"username": "root", "password": SECRET, "node_ttl": 0})
 
     def values(self, first: str, end: str = "") -> list[Any]:
         found = self.call("kv/range", {"key": base64.b64encode(first.encode()).decode(), "range_end": base64.b64encode(end.encode()).decode()})

@@ -109,6 +109,8 @@ impl Selection {
         if self.is_published {
             targets = targets.with_target(DEAD_LETTER_CYCLES, LevelFilter::OFF);
         }
+        // h2 logs each frame of each call to etcd.
+        targets = targets.with_target("h2", LevelFilter::OFF);
         // openraft logs every step, so it is limited to the causes, or to info at debug level.
         match level_of("ra") {
             LevelFilter::DEBUG => targets.with_target("openraft", LevelFilter::INFO),

@@ -75,6 +75,15 @@ def test_nodes_that_start_at_once_form_one_cluster_that_restarts_without_the_reg
     assert nodes[3].stop() == 0
     until(lambda: registry.registered() == names, "the stopped member is not registered")
     assert not any(SECRET in node.log() for node in nodes)
+    if isinstance(registry, Etcd):
+        (value,) = registry.values(registry.founder_key.replace("founder", f"nodes/{name_of(three[0])}"))
+        assert value["ttl"] == 15
+
+        def remaining_s():
+            return int(registry.call("lease/timetolive", {"ID": str(value["lease_id"])})["TTL"])
+
+        until(lambda: remaining_s() < 12, "the lease ages")
+        until(lambda: remaining_s() > 12, "the same lease is renewed")
 
 
 def test_founder_without_its_disk_waits_although_all_registrations_have_expired(registry, nodes):
@@ -125,11 +134,54 @@ def test_only_the_founder_brings_standalone_data_and_deleting_its_key_allows_a_n
     assert keeps(second, name_of(second))
 
 
+@pytest.mark.parametrize("registry", [Etcd], indirect=True)
+@pytest.mark.parametrize("login", ["certificate", "password", "no users"])
+def test_etcd_that_asks_for_a_client_certificate(registry, nodes, login):
+    registry.start()
+    if login == "no users":
+        assert registry.call("auth/disable", {})
+    registry.restart({"client-cert-auth": "true", "trusted-ca-file": registry.authority.pem, "enable-grpc-gateway": "false"})
+    certificate, key = registry.authority.sign("/CN=root" if login == "certificate" else "/CN=other", "extendedKeyUsage=clientAuth")
+    first, second, stranger, _ = nodes
+    stranger.start(wait=False)
+    for node in (first, second):
+        node.settings |= {"cluster_formation.etcd.ssl_options.certfile": certificate, "cluster_formation.etcd.ssl_options.keyfile": key}
+        if login == "certificate":
+            del node.settings[registry.secret_key]
+    start([first, second])
+    until(lambda: name_of(second) in ctl(first, "cluster_status"), "the nodes are one cluster")
+    waits(stranger, "ertificate")
+    assert "cannot register" not in first.log() + second.log()
+
+
+@pytest.mark.parametrize("registry", [Consul], indirect=True)
+def test_consul_follows_rabbitmqs_variables_interface_and_metadata(registry, nodes, monkeypatch):
+    registry.start()
+    # The nodes' settings are overrides, which a variable does not replace.
+    monkeypatch.setenv("CONSUL_ACL_TOKEN", "wrong")
+    monkeypatch.setenv("CONSUL_SVC_TAGS", "a, b")
+    keys = {"svc_addr_auto": "false", "svc_addr": "elsewhere", "svc_addr_nic": "lo", "svc_meta.cluster": "own"}
+    for node in nodes:
+        node.settings |= {f"cluster_formation.consul.{key}": value for key, value in keys.items()}
+        for key in ("svc_tags.1", "cluster_name"):
+            del node.settings[f"cluster_formation.consul.{key}"]
+    first, second, third, _ = nodes
+    start([first, second, third])
+    wait_for_voters(first, 3)
+    until(lambda: len(registry.services()) == 3, "the members are registered")
+    assert all((service["Address"], service["Tags"]) == ("127.0.0.1", ["a", "b"]) for service in registry.services())
+
+    # Without the founder, only the registrations lead to the cluster.
+    founder = registry.request("GET", "/v1/kv/rabbitmq/default/rabbitmq/founder?raw")["node"]
+    next(node for node in nodes if founder.startswith(f"{name_of(node)}:")).kill()
+    start(nodes[3:])
+
+
 def test_node_with_a_wrong_secret_founds_nothing(registry, nodes):
     registry.start()
     nodes[0].settings[registry.secret_key] = "wrong"
     nodes[0].start(wait=False)
-    waits(nodes[0], "status 40")
+    waits(nodes[0], "status 40" if isinstance(registry, Consul) else "invalid user ID or password")
     assert registry.founder() is None
 
 

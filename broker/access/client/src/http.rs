@@ -164,7 +164,7 @@ impl Server {
     }
 
     /// Tries each address of the host in turn.
-    async fn connect(&self, limit: Duration) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(&self, limit: Duration) -> io::Result<TcpStream> {
         let timed_out = |_| io::Error::new(ErrorKind::TimedOut, "timed out connecting");
         let addresses = timeout(limit, lookup(&self.host, self.port)).await;
         let mut last_error = io::Error::new(ErrorKind::NotFound, "the host has no address");

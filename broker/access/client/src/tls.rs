@@ -145,6 +145,8 @@ pub struct Connector {
     ca_file: Option<PathBuf>,
     /// The name to verify instead of the host.
     server_name: Option<String>,
+    /// The application protocols to offer by ALPN.
+    protocols: Vec<Vec<u8>>,
 }
 
 impl Connector {
@@ -185,7 +187,16 @@ impl Connector {
             files: files.map_err(|error| error.to_string())?,
             ca_file,
             server_name: options.server_name.clone().filter(|name| name != NO_SNI),
+            protocols: Vec::new(),
         })
+    }
+
+    /// The same configuration, which asks the server for HTTP/2.
+    pub(crate) fn for_http2(&self) -> Connector {
+        Connector {
+            protocols: vec![b"h2".to_vec()],
+            ..self.clone()
+        }
     }
 
     /// Has the files reloaded when they change and on SIGHUP, and their expiry reported.
@@ -206,6 +217,7 @@ impl Connector {
         let name = ServerName::try_from(name)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let connector = TlsConnector::from(Arc::clone(&self.files.current().config));
+        let connector = connector.with_alpn(self.protocols.clone());
         let stream = connector.connect(name, stream).await;
         stream.map_err(|error| io::Error::new(error.kind(), self.explain(&error)))
     }

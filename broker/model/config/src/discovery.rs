@@ -81,6 +81,7 @@ settings! {
         pub svc_id: Option<String>,
         pub svc_addr: Option<String>,
         pub svc_addr_auto: bool,
+        pub svc_addr_nic: Option<String>,
         pub svc_addr_use_nodename: bool,
         pub svc_port: u16 = 5672,
         pub svc_ttl: u32 = 30,

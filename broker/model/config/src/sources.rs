@@ -1,7 +1,7 @@
 //! The configuration of a starting node: finds its files and combines them with the environment.
 //!
 //! Later sources replace earlier ones: `rabbitmq.conf`, `conf.d`, `advanced.config`,
-//! `rabbitmq.config`, Erlang arguments, `RABBITMQ_DEFAULT_*`, overrides.
+//! `rabbitmq.config`, Erlang arguments, `RABBITMQ_DEFAULT_*`, Consul's variables, overrides.
 
 use std::path::{Path, PathBuf};
 
@@ -244,6 +244,7 @@ impl Sources {
             settings.add_ignored_variables(variables);
         }
         settings.add_overrides(overrides);
+        settings.add_consul_variables(variables);
         prefer_absolute(&mut settings);
         settings.add_distribution_tls(&arguments);
 

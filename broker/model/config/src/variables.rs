@@ -1,9 +1,10 @@
-//! The further environment variables of `rabbitmq-server`: `RABBITMQ_LOG`, and those that Leveret
-//! ignores although an operator or a client can notice that.
+//! RabbitMQ's further environment variables: `RABBITMQ_LOG`, those of discovery by Consul, and those
+//! that Leveret ignores although an operator or a client can notice that.
 
 use crate::LogLevel;
-use crate::files::{Setting, Settings};
+use crate::files::{OVERRIDE, Setting, Settings};
 use crate::ignored::Consequence;
+use crate::keys::formation::BACKEND;
 use crate::logging::{FORMATTED_OUTPUTS, LOG_CATEGORIES};
 use crate::reader::Key;
 use crate::sources::Variables;
@@ -67,7 +68,70 @@ const IGNORED: &[(&[&str], &str)] = &[
 /// The variables whose words `erl` adds to its command line.
 const ERLANG_FLAGS: [&str; 3] = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"];
 
+/// The variables of RabbitMQ's Consul plugin, with their keys below `cluster_formation.consul`.
+const CONSUL: &[(&str, &str)] = &[
+    ("CLUSTER_NAME", "cluster_name"),
+    ("CONSUL_ACL_TOKEN", "acl_token"),
+    ("CONSUL_DEREGISTER_AFTER", "deregister_after"),
+    ("CONSUL_DOMAIN", "domain_suffix"),
+    ("CONSUL_HOST", "host"),
+    (
+        "CONSUL_INCLUDE_NODES_WITH_WARNINGS",
+        "include_nodes_with_warnings",
+    ),
+    ("CONSUL_LOCK_PREFIX", "lock_prefix"),
+    ("CONSUL_PORT", "port"),
+    ("CONSUL_SCHEME", "scheme"),
+    ("CONSUL_SVC", "svc"),
+    ("CONSUL_SVC_ADDR", "svc_addr"),
+    ("CONSUL_SVC_ADDR_AUTO", "svc_addr_auto"),
+    ("CONSUL_SVC_ADDR_NIC", "svc_addr_nic"),
+    ("CONSUL_SVC_ADDR_NODENAME", "svc_addr_use_nodename"),
+    ("CONSUL_SVC_ID", "svc_id"),
+    ("CONSUL_SVC_PORT", "svc_port"),
+    ("CONSUL_SVC_TAGS", "svc_tags"),
+    ("CONSUL_SVC_TTL", "svc_ttl"),
+    ("CONSUL_USE_LONGNAME", "use_longname"),
+];
+
 impl Settings {
+    /// Adds the variables of Consul, if that is the backend. As in RabbitMQ, they replace the files'
+    /// values. They do not replace those of `--set`.
+    pub(crate) fn add_consul_variables(&mut self, variables: Variables) {
+        let backend = Key::dotted(BACKEND);
+        let backend = self.all.iter().rfind(|setting| setting.key == backend);
+        if !backend.is_some_and(|setting| setting.value.ends_with("consul")) {
+            return;
+        }
+        for (name, rest) in CONSUL {
+            let Some(value) = variables(name).filter(|value| !value.is_empty()) else {
+                continue;
+            };
+            let key = Key::dotted("cluster_formation.consul").child(rest);
+            let mut given = self
+                .all
+                .iter()
+                .filter(|setting| setting.key.starts_with(&key));
+            if given.any(|setting| setting.origin == OVERRIDE) {
+                continue;
+            }
+            self.all.retain(|setting| !setting.key.starts_with(&key));
+            let mut add =
+                |key, value: &str| self.all.push(Setting::literal(key, value.to_owned(), name));
+            match *rest {
+                // Kubernetes sets it to `tcp://ADDRESS:PORT` if a Service is named `consul`.
+                "port" => add(key, value.rsplit(':').next().unwrap_or_default()),
+                "svc_tags" => {
+                    for (number, tag) in value.split(',').filter(|tag| !tag.is_empty()).enumerate()
+                    {
+                        add(key.child(&number.to_string()), tag.trim());
+                    }
+                }
+                _ => add(key, &value),
+            }
+        }
+    }
+
     /// Records the variables that are set and ignored.
     pub(crate) fn add_ignored_variables(&mut self, variables: Variables) {
         let value_of = |name: &str| variables(name).filter(|value| !value.is_empty());

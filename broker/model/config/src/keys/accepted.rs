@@ -239,12 +239,12 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "use_private_ip"
         ]
         "cluster_formation.consul." [
-            "lock_timeout" "lock_wait_time" "ssl_options" "svc_addr_nic" "svc_meta" "svc_tags"
+            "lock_timeout" "lock_wait_time" "ssl_options"
         ]
         "cluster_formation.consul.ssl_options." [
             "cacerts.$name" "cert" "ciphers.$cipher" "depth" "dh" "dhfile" "fail_if_no_peer_cert"
             "key.$type" "log_alert" "psk_identity" "reuse_sessions" "secure_renegotiate"
-            "versions.$version"
+            "supported_groups.$group" "versions.$version"
         ]
         "cluster_formation." [
             "discovery_retry_interval" "discovery_retry_limit" "internal_lock_retries"
@@ -254,12 +254,12 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "randomized_startup_delay_range.min"
         ]
         "cluster_formation.etcd." [
-            "endpoints" "lock_timeout" "lock_wait_time" "ssl_options"
+            "lock_timeout" "lock_wait_time" "ssl_options"
         ]
         "cluster_formation.etcd.ssl_options." [
             "cacerts.$name" "cert" "ciphers.$cipher" "depth" "dh" "dhfile" "fail_if_no_peer_cert"
             "key.$type" "log_alert" "psk_identity" "reuse_sessions" "secure_renegotiate"
-            "versions.$version"
+            "supported_groups.$group" "versions.$version"
         ]
         "cluster_formation.k8s." [
             "address_type" "cert_path" "host" "hostname_suffix" "namespace_path" "port" "scheme"

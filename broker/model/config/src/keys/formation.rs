@@ -44,8 +44,11 @@ macro_rules! set {
     (Port, $($field:ident).+) => {
         Kind::Int(1, u16::MAX as u64, "a port", |c, n| c.discovery.$($field).+ = n as u16)
     };
-    (Seconds, $($field:ident).+) => {
-        Kind::Int(1, u32::MAX as u64, "seconds", |c, n| store(&mut c.discovery.$($field).+, n as u32))
+    (Seconds from $least:literal, $($field:ident).+) => {
+        Kind::Int($least, u32::MAX as u64, "seconds", |c, n| store(&mut c.discovery.$($field).+, n as u32))
+    };
+    (NoItems, $($field:ident).+) => {
+        Kind::Choice(&[("none", |c| c.discovery.$($field).+ = Default::default())])
     };
     (Item, $($field:ident).+) => {
         Kind::Text(|c, text| *c.config.discovery.$($field).+.entry(&c.name) = text)
@@ -69,6 +72,7 @@ macro_rules! keys {
             "ssl_options.keyfile" "" set!(Existing, $registry.tls.keyfile), "The client certificate's private key.";
             "ssl_options.password" "" set!(Text, $registry.tls.files.password), PASSWORD;
             "ssl_options.verify" "" Kind::OneOf(&["verify_peer", "verify_none"], |c, mode| c.discovery.$registry.tls.verify = Some(mode == "verify_peer")), "`verify_peer` when not given.";
+            "ssl_options.sni" "" set!(Text, $registry.tls.sni), "The name to request and verify instead of the host, or `disable`.";
             "ssl_options.crl_check" "" Kind::OneOf(CRL_MODES, |c, mode| c.discovery.$registry.tls.files.crl_check = Some(mode.into())), REVOCATION;
         )
     };
@@ -84,13 +88,14 @@ macro_rules! keys {
 
 pub(super) const ETCD: &[KeySpec] = keys! { etcd =>
     "endpoints.$index" "" set!(Item, etcd.endpoints), "A server, as `host:port`; `localhost:2379` when none is given. Any of `ssl_options` turns TLS on.";
+    "endpoints" "" set!(NoItems, etcd.endpoints), "Drops those servers.";
     "host" "" set!(Text, etcd.host), "A further server.";
     "port" "2379" set!(Port, etcd.port), "Its port.";
-    "scheme" "http" Kind::OneOf(&["http", "https"], |c, scheme| c.discovery.etcd.is_https = scheme == "https"), "`https` turns TLS on.";
-    "key_prefix" "rabbitmq" set!(Text, etcd.key_prefix), "`PREFIX` in the keys below `/rabbitmq/discovery/PREFIX/clusters/NAME/`.";
+    "scheme" "http" Kind::OneOf(&["http", "https"], |c, scheme| c.discovery.etcd.is_https = scheme == "https"), "`https` turns TLS on. RabbitMQ ignores this key.";
+    "key_prefix" "rabbitmq" set!(Text, etcd.key_prefix), "`PREFIX` in the keys below `/rabbitmq/discovery/PREFIX/clusters/NAME/`, which the node reads and writes. RabbitMQ ignores this key.";
     "cluster_name" "default" set!(Text, etcd.cluster_name), "`NAME` in those keys.";
-    "node_ttl" "61" set!(Seconds, etcd.node_ttl), "How long a registration outlasts its node.";
-    "username" "" set!(Text, etcd.username), "The user in etcd.";
+    "node_ttl" "61" set!(Seconds from 0, etcd.node_ttl), "How long a registration outlasts its node; at least 15.";
+    "username" "" set!(Text, etcd.username), "The user in etcd. Without it or its password, the client certificate names the user.";
     "password" "" set!(Text, etcd.password), "Its password.";
 };
 
@@ -106,12 +111,15 @@ pub(super) const CONSUL: &[KeySpec] = keys! { consul =>
     "svc_addr" "" set!(Text, consul.svc_addr), "Its address.";
     "svc_addr_auto" "false" set!(Flag, consul.svc_addr_auto), "The address is the host's name.";
     "svc_addr_use_nodename" "false" set!(Flag, consul.svc_addr_use_nodename), "That name comes from the node's name.";
+    "svc_addr_nic" "" set!(Text, consul.svc_addr_nic), "An interface, whose IPv4 address replaces those.";
     "svc_port" "5672" set!(Port, consul.svc_port), "The service's port.";
     "svc_tags.$name" "" set!(Item, consul.svc_tags), "A tag.";
     "svc_meta.$name" "" set!(Item, consul.svc_meta), "An item of metadata.";
-    "svc_ttl" "30" set!(Seconds, consul.svc_ttl), "How long the health check passes after the node's last report.";
-    "deregister_after" "" set!(Seconds, consul.deregister_after), "Consul removes a service whose check has failed for this long.";
+    "svc_tags" "" set!(NoItems, consul.svc_tags), "Drops the tags.";
+    "svc_meta" "" set!(NoItems, consul.svc_meta), "Drops the items.";
+    "svc_ttl" "30" set!(Seconds from 1, consul.svc_ttl), "How long the health check passes after the node's last report.";
+    "deregister_after" "" set!(Seconds from 0, consul.deregister_after), "Consul removes a service whose check has failed for this long; 0 is never.";
     "include_nodes_with_warnings" "false" set!(Flag, consul.include_nodes_with_warnings), "Discovery also asks nodes whose checks warn.";
-    "use_longname" "false" set!(Flag, consul.use_longname), "A service without a node name or address is on `AGENT.node.SUFFIX`.";
+    "use_longname" "false" set!(Flag, consul.use_longname), "A service without a node name or address is on `AGENT.node.SUFFIX`, as it is if this node's name has a domain.";
     "domain_suffix" "consul" set!(Text, consul.domain_suffix), "That suffix.";
 };

@@ -52,6 +52,9 @@ fn after(spec: &KeySpec, value: &str) -> Draft {
         .net
         .tls_listeners
         .push(crate::ListenAddr::loopback(9));
+    config.discovery.etcd.endpoints.entry("earlier");
+    config.discovery.consul.svc_tags.entry("earlier");
+    config.discovery.consul.svc_meta.entry("earlier");
     if let Some(reset) = spec.reset {
         reset(&mut config);
     }

@@ -522,3 +522,31 @@ fn distribution_interface_argument_is_followed() {
     let interface = config.cluster.interface;
     assert_eq!(interface, Some([10, 0, 0, 1].into()));
 }
+
+#[test]
+fn variables_of_consul_replace_its_keys_only_if_it_is_the_backend() {
+    let keys = "cluster_formation.consul.host = file\ncluster_formation.consul.svc_tags.x = file\n\
+                cluster_formation.peer_discovery_backend = ";
+    let environment = [
+        ("CONSUL_HOST", "agent"),
+        ("CONSUL_PORT", "tcp://10.0.0.1:8501"),
+        ("CONSUL_SVC_TAGS", "a, b"),
+        ("CONSUL_SVC_TTL", ""),
+    ];
+    let consul = conf(&format!("{keys}consul"), &environment)
+        .unwrap()
+        .discovery
+        .consul;
+    assert_eq!(
+        (&*consul.host, consul.port, consul.svc_ttl),
+        ("agent", 8501, 30)
+    );
+    assert_eq!(Vec::from_iter(consul.svc_tags.values()), ["a", "b"]);
+    assert_eq!(
+        conf(&format!("{keys}etcd"), &environment)
+            .unwrap()
+            .ignored
+            .len(),
+        2
+    );
+}

@@ -124,7 +124,7 @@ impl Joining {
         let no_member = Notify::new();
         let found = self.founding.found(peers, own, seeds, |why| match why {
             Waiting::NoCluster(_) if may_give_up => no_member.notify_one(),
-            _ => crate::membership::formation::report_waiting(node.base().readiness(), why),
+            _ => crate::membership::formation::report_waiting(node.base(), why),
         });
         let founded = tokio::select! {
             biased;

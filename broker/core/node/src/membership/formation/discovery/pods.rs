@@ -97,8 +97,9 @@ impl Pods {
         &self.rest[0].name
     }
 
-    /// Adds the pods that this one has to ask to `nodes`. A pod whose name has no address does not
-    /// exist.
+    /// Adds the pods that this one has to ask to `nodes`. A pod whose name has no address is
+    /// left out: it does not exist, or is pending. Kubernetes publishes no record and no endpoint for
+    /// either, so the two cannot be told apart.
     ///
     /// # Errors
     /// DNS does not say whether a pod exists. The other pods are added all the same.

@@ -15,7 +15,7 @@ use leveret_cluster::bootstrap::{Answer, InitialMembers, Waiting};
 use leveret_cluster::name::NodeName;
 use leveret_storage::disk::HostDisk;
 
-use crate::Readiness;
+use crate::Base;
 use crate::base::cluster_config::{PORT_DEFAULT, SetupError, listed_nodes, own_address};
 use crate::membership::formation::discovery::search::{Found, Search};
 use crate::membership::formation::listener::Listening;
@@ -25,6 +25,10 @@ use crate::membership::formation::{Formation, JoinError};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for one node's answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The advice to a pod that waits for the others of its StatefulSet.
+const ORDERED_PODS: &str = ". If Kubernetes creates no further pod, recreate the StatefulSet with \
+    `podManagementPolicy: Parallel`: `OrderedReady` waits for this pod, and this pod waits for all \
+    pods of `cluster_formation.target_cluster_size_hint`";
 
 /// Why this node's data cannot become the cluster's yet.
 #[derive(Debug, PartialEq, Eq)]
@@ -64,14 +68,22 @@ pub(super) fn obstacle(
 }
 
 /// Logs why the node is not in a cluster yet, and makes it the answer to operators' commands.
-pub(crate) fn report_waiting(readiness: &Readiness, why: &Waiting) {
-    match why.ends_by_itself() {
-        true => tracing::info!("waiting for the cluster: {why}"),
-        false => tracing::warn!("waiting for the cluster: {why}"),
+pub(crate) fn report_waiting(base: &Base, why: &Waiting) {
+    let readiness = &base.readiness;
+    let lacks_nodes = matches!(why, Waiting::Unreachable(_));
+    let mut text = why.to_string();
+    if lacks_nodes && base.config.discovery.backend.is_stateful_set() {
+        text.push_str(ORDERED_PODS);
     }
-    match why {
-        Waiting::Unreachable(_) => readiness.set_awaits_initial_members(why.to_string()),
-        _ => readiness.set_not_ready_reason(Some(why.to_string())),
+    if why.ends_by_itself() {
+        tracing::info!("waiting for the cluster: {text}");
+    } else {
+        tracing::warn!("waiting for the cluster: {text}");
+    }
+    if lacks_nodes {
+        readiness.set_awaits_initial_members(text);
+    } else {
+        readiness.set_not_ready_reason(Some(text));
     }
     *readiness.bootstrap_wait.lock() = Some(why.clone());
 }
@@ -159,7 +171,7 @@ impl Formation {
 
     fn report(&self, obstacle: &Obstacle) {
         match obstacle {
-            Obstacle::Waiting(why) => report_waiting(&self.base.readiness, why),
+            Obstacle::Waiting(why) => report_waiting(&self.base, why),
             Obstacle::OtherData(others) => {
                 let others: Vec<&str> = others.iter().map(NodeName::as_str).collect();
                 let why = format!(

@@ -1,5 +1,7 @@
 //! Consul, through an agent's HTTP API. A member is an instance of a service, with a TTL check.
 
+use std::net::Ipv4Addr;
+
 use leveret_auth::{encode, load_tls};
 use leveret_client::http::{Method, Response};
 use leveret_cluster::name::{NodeAddress, NodeName};
@@ -7,7 +9,7 @@ use leveret_config::ConsulSettings;
 use leveret_host::machine::host_name;
 use serde_json::{Value, json};
 
-use super::http::Endpoint;
+use super::endpoint::Endpoint;
 
 /// The items of a service's metadata. RabbitMQ writes the first two as well.
 const NODE_NAME: &str = "erlang-node-name";
@@ -22,7 +24,8 @@ pub(crate) struct Consul {
     /// The inter-node port of a node whose registration has none.
     peer_port: u16,
     agent: Endpoint,
-    is_registered: bool,
+    /// The id of the service that this client has registered.
+    registered: Option<String>,
 }
 
 impl Consul {
@@ -38,7 +41,7 @@ impl Consul {
             name: name.clone(),
             peer_port,
             agent: Endpoint::new("Consul", &settings.host, settings.port, tls),
-            is_registered: false,
+            registered: None,
         })
     }
 
@@ -56,9 +59,16 @@ impl Consul {
     fn is_peer(&self, instance: &Value) -> bool {
         let service = &instance["Service"];
         let wanted = self.settings.cluster_name.as_str();
-        let is_in_cluster = match service["Meta"][CLUSTER_NAME].as_str() {
-            Some(name) => name == wanted,
-            None => wanted == DEFAULT_CLUSTER || items(&service["Tags"]).any(|tag| tag == wanted),
+        let has_tag = |name: &str| items(&service["Tags"]).any(|tag| tag == name);
+        // A named cluster has its name in both places. The item alone may be an operator's own.
+        let named = service["Meta"][CLUSTER_NAME]
+            .as_str()
+            .filter(|name| has_tag(name));
+        let own_item = self.settings.svc_meta.get(CLUSTER_NAME).map(String::as_str);
+        let is_in_cluster = if wanted == DEFAULT_CLUSTER {
+            named.is_none() || named == own_item
+        } else {
+            named.map_or_else(|| has_tag(wanted), |name| name == wanted)
         };
         let accepts_warnings = self.settings.include_nodes_with_warnings;
         let mut states = items(&instance["Checks"]).map(|check| &check["Status"]);
@@ -67,7 +77,8 @@ impl Consul {
     }
 
     /// A service that another program has registered may lack the node's name. That name then has
-    /// this node's prefix, and the service's address or else the agent's name.
+    /// this node's prefix, and the service's address or else the agent's name. As in RabbitMQ, its
+    /// host has a domain only if this node's has one.
     fn address_of(&self, instance: &Value) -> Option<NodeAddress> {
         let service = &instance["Service"];
         let port = service["Meta"][PEER_PORT].as_str();
@@ -75,13 +86,16 @@ impl Consul {
         let (prefix, _) = self.name.as_str().split_once('@')?;
         let agent = instance["Node"]["Node"].as_str()?;
         let address = service["Address"].as_str().filter(|host| !host.is_empty());
+        let is_long = self.settings.use_longname || self.name.host().contains('.');
         let name = match (service["Meta"][NODE_NAME].as_str(), address) {
             (Some(name), _) => name.to_owned(),
-            (None, Some(host)) => format!("{prefix}@{host}"),
-            (None, None) if self.settings.use_longname => {
+            (None, Some(host)) if is_long || host.parse::<Ipv4Addr>().is_ok() => {
+                format!("{prefix}@{host}")
+            }
+            (None, None) if is_long => {
                 format!("{prefix}@{agent}.node.{}", self.settings.domain_suffix)
             }
-            (None, None) => format!("{prefix}@{agent}"),
+            (None, host) => format!("{prefix}@{}", host.unwrap_or(agent).split('.').next()?),
         };
         NodeAddress::parse(&name, port.unwrap_or(self.peer_port)).ok()
     }
@@ -113,26 +127,31 @@ impl Consul {
     }
 
     pub(super) async fn register(&mut self, own: &NodeAddress) -> Result<(), String> {
-        let pass = format!("agent/check/pass/service:{}", encode(self.service_id()));
-        // An agent that has lost the service refuses the report.
-        if self.is_registered && self.put(&pass, String::new()).await.is_ok() {
+        let address = self.service_address()?;
+        let id = self.service_id(address.as_deref());
+        let pass = format!("agent/check/pass/service:{}", encode(&id));
+        if self.registered.as_ref() != Some(&id) {
+            // The interface has another address now.
+            self.deregister().await?;
+        } else if self.put(&pass, String::new()).await.is_ok() {
+            // An agent that has lost the service refuses the report.
             return Ok(());
         }
-        let service = self.service(own).to_string();
+        let service = self.service(own, address.as_deref()).to_string();
         self.put("agent/service/register", service).await?;
-        self.is_registered = true;
+        self.registered = Some(id);
         self.put(&pass, String::new()).await
     }
 
     pub(super) async fn deregister(&mut self) -> Result<(), String> {
-        if std::mem::take(&mut self.is_registered) {
-            let path = format!("agent/service/deregister/{}", encode(self.service_id()));
+        if let Some(id) = self.registered.take() {
+            let path = format!("agent/service/deregister/{}", encode(id));
             self.put(&path, String::new()).await?;
         }
         Ok(())
     }
 
-    fn service(&self, own: &NodeAddress) -> Value {
+    fn service(&self, own: &NodeAddress, address: Option<&str>) -> Value {
         let settings = &self.settings;
         let mut tags: Vec<&String> = settings.svc_tags.values().collect();
         let mut meta = json!({});
@@ -150,9 +169,9 @@ impl Consul {
             check["DeregisterCriticalServiceAfter"] = format!("{seconds}s").into();
         }
         json!({
-            "ID": self.service_id(),
+            "ID": self.service_id(address),
             "Name": settings.svc,
-            "Address": self.service_address().unwrap_or_default(),
+            "Address": address.unwrap_or_default(),
             "Port": settings.svc_port,
             "Tags": tags,
             "Meta": meta,
@@ -160,20 +179,22 @@ impl Consul {
         })
     }
 
-    fn service_address(&self) -> Option<String> {
+    fn service_address(&self) -> Result<Option<String>, String> {
         let settings = &self.settings;
-        if !settings.svc_addr_auto {
+        Ok(if let Some(interface) = &settings.svc_addr_nic {
+            Some(interface_address(interface)?)
+        } else if !settings.svc_addr_auto {
             settings.svc_addr.clone()
         } else if settings.svc_addr_use_nodename {
             Some(self.name.host().to_owned())
         } else {
             host_name().split('.').next().map(str::to_owned)
-        }
+        })
     }
 
-    fn service_id(&self) -> String {
+    fn service_id(&self, address: Option<&str>) -> String {
         let name = &self.settings.svc;
-        match (&self.settings.svc_id, self.service_address()) {
+        match (&self.settings.svc_id, address) {
             (Some(id), _) => id.clone(),
             (None, Some(address)) => format!("{name}:{address}"),
             (None, None) => name.clone(),
@@ -191,6 +212,17 @@ impl Consul {
         let path = format!("/v1/{path}");
         self.agent.send(method, &path, token, body).await
     }
+}
+
+/// The first IPv4 address of a network interface.
+fn interface_address(name: &str) -> Result<String, String> {
+    const KEY: &str = "cluster_formation.consul.svc_addr_nic";
+    let all = if_addrs::get_if_addrs();
+    let all = all.map_err(|error| format!("`{KEY}`: cannot list the interfaces: {error}"))?;
+    let mut own = all.iter().filter(|interface| interface.name == name);
+    own.find(|interface| interface.ip().is_ipv4())
+        .map(|interface| interface.ip().to_string())
+        .ok_or_else(|| format!("`{KEY}`: there is no interface {name:?} with an IPv4 address"))
 }
 
 /// The items of an array. Consul writes an empty one as null.

@@ -5,8 +5,8 @@
 //! names the cluster's [`Founder`].
 
 mod consul;
+mod endpoint;
 mod etcd;
-mod http;
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ impl Registry {
     /// How long a registration lasts.
     pub(super) fn ttl(&self) -> Duration {
         let seconds = match self {
-            Registry::Etcd(etcd) => etcd.settings.node_ttl,
+            Registry::Etcd(etcd) => etcd.ttl_s(),
             Registry::Consul(consul) => consul.settings.svc_ttl,
         };
         Duration::from_secs(seconds.into())

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leveret_client::grpc::Reply;
 use leveret_client::http::{Limits, Method, Response, Server};
 use leveret_client::tls::Connector;
 use leveret_client::uri::host_and_port;
@@ -49,15 +50,30 @@ impl Endpoint {
         sent.await.map_err(|error| self.failure(error))
     }
 
+    /// Returns the reply to a gRPC call, also if it is a refusal.
+    pub(super) async fn call(
+        &self,
+        path: &str,
+        token: Option<(&str, &str)>,
+        message: &[u8],
+    ) -> Result<Reply, String> {
+        let called = self.server.call(path, token, message, LIMITS).await;
+        called.map_err(|error| self.failure(error))
+    }
+
+    /// The error for a request that the server has refused with `status` and `text`.
+    pub(super) fn refusal(&self, status: u32, text: &str) -> String {
+        let text: String = text.trim().chars().take(QUOTED_CHARS_MAX).collect();
+        self.failure(format_args!("status {status}: {text:?}"))
+    }
+
     /// The JSON of a successful response. An empty body is null.
     pub(super) fn json(&self, response: &Response) -> Result<Value, String> {
         match (response.status, serde_json::from_slice(&response.body)) {
             (200, Ok(value)) => Ok(value),
             (200, Err(_)) if response.body.is_empty() => Ok(Value::Null),
             (status, _) => {
-                let text = String::from_utf8_lossy(&response.body);
-                let text: String = text.trim().chars().take(QUOTED_CHARS_MAX).collect();
-                Err(self.failure(format_args!("status {status}: {text:?}")))
+                Err(self.refusal(status.into(), &String::from_utf8_lossy(&response.body)))
             }
         }
     }
