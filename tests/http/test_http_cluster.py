@@ -466,8 +466,12 @@ def test_a_minority_says_so(three):
     assert [row["Term"] for row in rows(three.nodes[0], "metadata_store_status") if row["Raft State"] == "noproc"] == [None, None]
     check = api.get("/health/checks/is-in-service")
     assert (check.status, check.json["reason"]) == (503, "the node cannot reach a majority of its cluster")
-    for check in ("check_running", "node_health_check"):
-        ctl(three.nodes[0], check, code=69)
+    for check in ("check_readiness", "node_health_check"):
+        assert "cannot reach a majority" in ctl(three.nodes[0], check, code=69)
+    # Charts use these as liveness probes.
+    for check in ("ping", "check_running", "check_virtual_hosts"):
+        ctl(three.nodes[0], check)
+    assert api.get("/health/checks/virtual-hosts").status == 200
     # It sends clients away, and says that it does not listen for them.
     port, listens = three.nodes[0].port, f"/health/checks/port-listener/{three.nodes[0].port}"
     while serves(port) or api.get(listens).status != 503:

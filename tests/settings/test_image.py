@@ -76,7 +76,7 @@ class Container:
 
     def check_health(self):
         """Runs the image's HEALTHCHECK, which does not pass through the entry point."""
-        words = ["nsenter", "--mount", "--target", str(self.process.pid), self.bin / "rabbitmq-diagnostics", "check_running"]
+        words = ["nsenter", "--mount", "--target", str(self.process.pid), self.bin / "rabbitmq-diagnostics", "check_readiness"]
         subprocess.run(words, env=self.environment, check=True, timeout=DEADLINE_S)
 
     def stop(self):

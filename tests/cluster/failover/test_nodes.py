@@ -264,7 +264,7 @@ def test_a_minority_says_so_before_its_grace_is_over(cluster_of):
     began = time.monotonic()
     for node in others:
         node.kill()
-    check = [*shlex.split(one.ctl()), "check_running"]
+    check = [*shlex.split(one.ctl()), "check_readiness"]
     until(lambda: subprocess.run(check, capture_output=True).returncode == 69, "its health check passes", PAUSE_S)
     assert not refuses(one)
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker):

@@ -84,11 +84,6 @@ pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondi
     })
 }
 
-/// Whether this node serves its virtual hosts. A node in a minority serves none.
-pub fn virtual_hosts_run(node: &NodeReport) -> bool {
-    !node.alarms.minority
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

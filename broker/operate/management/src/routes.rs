@@ -367,7 +367,7 @@ routes! {
     "/health/checks/certificate-expiration/{within}/{unit}" => [get(Any, health::certificates, "503 if a certificate expires within so many days, weeks, months or years")],
     "/health/checks/port-listener/{port}" => [get(Any, health::port, "503 if nothing listens on a port")],
     "/health/checks/protocol-listener/{protocol}" => [get(Any, health::protocol, "503 if nothing listens for a protocol")],
-    "/health/checks/virtual-hosts" => [get(Any, health::virtual_hosts, "Whether all virtual hosts can be used")],
+    "/health/checks/virtual-hosts" => [get(Any, health::virtual_hosts, "Whether the virtual hosts run, as they also do in a minority")],
     "/health/checks/node-is-mirror-sync-critical" => [get(Any, health::quorum_critical, "503 if the loss of this node would stop queues")],
     "/health/checks/node-is-quorum-critical" => [get(Any, health::quorum_critical, "503 if the loss of this node would stop queues")],
     "/health/checks/is-in-service" => [get(Any, health::in_service, "503 while this node cannot reach a majority of its cluster")],

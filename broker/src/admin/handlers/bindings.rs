@@ -103,6 +103,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "is_running" => |node, _| serving::is_running(node),
         "is_booting" => |node, _| serving::is_booting(node),
         "check_running" => |node, _| serving::check_running(node),
+        "check_readiness" => |node, _| serving::check_readiness(node),
         "node_health_check" => |node, _| serving::health_check(node),
         "wait" => |node, _| serving::wait(node),
         "forget_cluster_node" => cluster::forget,

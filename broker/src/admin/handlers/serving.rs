@@ -71,12 +71,16 @@ fn unreplicated_queues(node: &Node, id: u64) -> String {
     })
 }
 
-/// Whether the node has started, reaches a majority and is not stopped. Under `pause_minority`
-/// RabbitMQ stops its application in a minority, so its health checks fail there too.
-fn is_up(node: &Node) -> bool {
+/// Whether the node has started and is not stopped.
+fn has_started(node: &Node) -> bool {
     node.base().readiness().not_ready_reason().is_none()
-        && !node.alarms().minority()
         && node.serving_state().presence() != Presence::Stopped
+}
+
+/// Whether the node also reaches a majority. Under `pause_minority` RabbitMQ stops its application
+/// in a minority, so its health checks fail there too.
+fn is_up(node: &Node) -> bool {
+    has_started(node) && !node.alarms().minority()
 }
 
 /// `is_running`: succeeds whatever the answer is.
@@ -109,10 +113,11 @@ pub fn is_booting(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// `check_running`.
+/// `check_running`. It passes in a minority, because Helm charts use it as their liveness probe, and
+/// a restart brings no majority back.
 pub fn check_running(node: &Node) -> Result {
     let name = node.name();
-    if is_up(node) {
+    if has_started(node) {
         let text = format!("RabbitMQ on node {name} is fully booted and running");
         return Ok(Output::Message(text).into());
     }
@@ -123,9 +128,34 @@ pub fn check_running(node: &Node) -> Result {
     Err(Failure::new(exit::UNAVAILABLE, text).with_value(value))
 }
 
-/// `node_health_check`: passes if the node is running and there are no alarms.
-pub fn health_check(node: &Node) -> Result {
+/// Fails unless the node has started and reaches a majority.
+fn require_majority(node: &Node) -> std::result::Result<(), Failure> {
     check_running(node)?;
+    if node.alarms().minority() {
+        return Err(not_ready(node, "cannot reach a majority of its cluster"));
+    }
+    Ok(())
+}
+
+fn not_ready(node: &Node, why: &str) -> Failure {
+    let name = node.name();
+    let text = format!("node {name} serves no clients: it {why}");
+    let value = json!({"result": "error", "node": name, "message": text});
+    Failure::new(exit::UNAVAILABLE, text).with_value(value)
+}
+
+/// `check_readiness`. It passes during an alarm, so that consumers can connect.
+pub fn check_readiness(node: &Node) -> Result {
+    require_majority(node)?;
+    if node.serving_state().presence() == Presence::Drained {
+        return Err(not_ready(node, "is drained"));
+    }
+    Ok(Output::Message(format!("Node {} serves clients", node.name())).into())
+}
+
+/// `node_health_check`: passes if the node reaches a majority and there are no alarms.
+pub fn health_check(node: &Node) -> Result {
+    require_majority(node)?;
     if let Some((name, resource)) = this_node::alarms(node).first() {
         let text = format!("health check failed. Message: {resource} alarm on node {name}");
         return Err(Failure::new(exit::SOFTWARE, text));

@@ -28,9 +28,18 @@ pub(super) const OUTCOMES: [&str; 13] = [
 const RECONNECT_MS: u64 = 3000;
 
 impl Procedure {
+    /// Fails unless `node` has started and reaches a majority. It may be drained.
+    async fn require_majority(&self, node: NodeId) -> Result<String, String> {
+        let answer = self.ctl(node, &["is_running"]).await?;
+        if answer.contains("is not running") {
+            return Err(answer);
+        }
+        Ok(answer)
+    }
+
     /// The state of each node of the cluster, by name, as `node` knows them.
     async fn membership(&self, node: NodeId) -> Result<BTreeMap<String, String>, String> {
-        self.ctl(node, &["check_running"]).await?;
+        self.require_majority(node).await?;
         let status = self
             .ctl(node, &["cluster_status", "--formatter", "json"])
             .await?;
@@ -193,10 +202,8 @@ impl Procedure {
     }
 
     async fn await_running(&self, node: NodeId) {
-        self.insist("restart a node", async || {
-            self.ctl(node, &["check_running"]).await
-        })
-        .await;
+        self.insist("restart a node", async || self.require_majority(node).await)
+            .await;
     }
 
     pub(super) async fn restart_all(&self) {

@@ -107,6 +107,12 @@ pub(super) const CHECKS: &[Command] = &[
         .tools(&[Diagnostics])
         .properties(&[ClientOnly, SilentOnSuccess])
         .timeout_s(STATUS_TIMEOUT_S),
+    command("check_readiness")
+        .about("Fails if the node is starting, stopped, drained or in a minority")
+        .usage("[--timeout <timeout>]")
+        .tools(&[Diagnostics])
+        .properties(&[Monitoring])
+        .timeout_s(STATUS_TIMEOUT_S),
     command("is_running")
         .about("Reports whether the node has started and serves clients")
         .usage("[--timeout <timeout>]")
@@ -122,7 +128,7 @@ pub(super) const CHECKS: &[Command] = &[
         .timeout_s(STATUS_TIMEOUT_S)
         .banner("Asking node {node} for its boot status ..."),
     command("check_running")
-        .about("Fails if the node has not started or does not serve clients")
+        .about("Fails if the node has not started or is stopped; passes in a minority")
         .usage("[--timeout <timeout>]")
         .tools(&[Diagnostics])
         .properties(&[Monitoring, WhileStarting])
@@ -177,7 +183,7 @@ pub(super) const CHECKS: &[Command] = &[
         .timeout_s(STATUS_TIMEOUT_S)
         .banner("Asking node {node} if there's an active listener for protocol {0} ..."),
     command("check_virtual_hosts")
-        .about("Fails if a virtual host is unavailable")
+        .about("Checks that the virtual hosts run, as they also do in a minority")
         .usage("[--timeout <timeout>]")
         .tools(&[Diagnostics])
         .properties(&[Monitoring, SilentOnSuccess])

@@ -153,18 +153,10 @@ pub fn certificates(call: &Call) -> Result {
     }
 }
 
-pub fn virtual_hosts(call: &Call) -> Result {
-    match checks::virtual_hosts_run(&this(call)) {
-        true => ok(),
-        false => {
-            let topology = call.topology();
-            let down: Vec<&str> = topology.vhosts().map(|vhost| &**vhost.name()).collect();
-            failed(
-                "Some virtual hosts are down",
-                json!({"virtual-hosts": down}),
-            )
-        }
-    }
+/// A virtual host has no process or store of its own, so it runs whenever its node answers. Bitnami's
+/// chart uses this check as its liveness probe, so it must pass in a minority.
+pub fn virtual_hosts(_: &Call) -> Result {
+    ok()
 }
 
 /// The check at a route's path, if it is one that needs no login. Kubernetes probes and load

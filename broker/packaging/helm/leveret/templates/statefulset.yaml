@@ -82,7 +82,7 @@ spec:
             # A hung process answers neither the stop hook nor SIGTERM.
             terminationGracePeriodSeconds: 1
           readinessProbe:
-            exec: {command: [rabbitmq-diagnostics, -q, check_running]}
+            exec: {command: [rabbitmq-diagnostics, -q, check_readiness]}
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 2
