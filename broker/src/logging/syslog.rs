@@ -13,7 +13,7 @@ use leveret_config::{SyslogServer, SyslogTransport};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::runtime::Runtime;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -23,6 +23,8 @@ use super::thread::LogThread;
 const MESSAGE_BYTES_MAX: usize = 8192;
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the server's address is used for UDP, which does not notice that a server has moved.
+const ADDRESS_TTL: Duration = Duration::from_secs(5);
 
 /// Puts syslog's header before each line, and queues it for the sending thread.
 pub(super) struct Syslog {
@@ -135,7 +137,8 @@ trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 enum Connection {
-    Datagrams(UdpSocket, SocketAddr),
+    /// A socket, the server's address, and the time at which its name is resolved again.
+    Datagrams(UdpSocket, SocketAddr, Instant),
     Stream(Box<dyn ByteStream>),
 }
 
@@ -153,7 +156,12 @@ impl Connection {
             } else {
                 Ipv6Addr::UNSPECIFIED.into()
             };
-            return Ok(Connection::Datagrams(UdpSocket::bind((any, 0)).await?, to));
+            let socket = UdpSocket::bind((any, 0)).await?;
+            return Ok(Connection::Datagrams(
+                socket,
+                to,
+                Instant::now() + ADDRESS_TTL,
+            ));
         }
         let stream = TcpStream::connect(address).await?;
         if server.transport == SyslogTransport::Tcp {
@@ -174,6 +182,18 @@ impl Connection {
         )))
     }
 
+    /// Resolves the name of a UDP server again, if that is due. A failure keeps the old address.
+    async fn follow(&mut self, server: &SyslogServer) {
+        if let Connection::Datagrams(_, _, expires) = self
+            && *expires <= Instant::now()
+        {
+            match timeout(SEND_TIMEOUT, Connection::open(server)).await {
+                Ok(Ok(opened)) => *self = opened,
+                _ => *expires = Instant::now() + ADDRESS_TTL,
+            }
+        }
+    }
+
     /// Whether the server has closed the stream. A write would still succeed, and lose its message.
     async fn is_closed(&mut self) -> bool {
         match self {
@@ -187,7 +207,7 @@ impl Connection {
 
     async fn send(&mut self, message: &[u8]) -> io::Result<()> {
         match self {
-            Connection::Datagrams(socket, to) => socket.send_to(message, *to).await.map(drop),
+            Connection::Datagrams(socket, to, _) => socket.send_to(message, *to).await.map(drop),
             Connection::Stream(stream) => {
                 stream
                     .write_all(&[format!("{} ", message.len()).as_bytes(), message].concat())
@@ -227,6 +247,9 @@ impl Write for Sender {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
         self.connection
             .take_if(|open| self.runtime.block_on(open.is_closed()));
+        if let Some(open) = &mut self.connection {
+            self.runtime.block_on(open.follow(&self.server));
+        }
         let mut has_warned = false;
         for message in lines
             .split(|byte| *byte == b'\n')
