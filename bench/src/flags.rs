@@ -136,7 +136,7 @@ impl Flags {
         match self.rest.first() {
             None => Ok(()),
             Some(left) => Err(Error::Usage(format!(
-                "unknown or repeated argument {left:?}"
+                "unknown or repeated argument {left:?}; add --help for the flags"
             ))),
         }
     }

@@ -23,6 +23,7 @@ macro_rules! eprintln {
 
 mod amqp10;
 mod clock;
+mod commands;
 mod compare;
 mod error;
 mod flags;
@@ -44,22 +45,12 @@ mod wire;
 
 use std::process::ExitCode;
 
+use commands::Command;
 use error::Error;
 use flags::Flags;
-use stop::Second;
-
-const USAGE: &str = include_str!("usage.txt");
 
 fn main() -> ExitCode {
-    let mut args = std::env::args().skip(1);
-    let mut command = args.next().unwrap_or_default();
-    let mut args: Vec<String> = args.collect();
-    if args.iter().any(|arg| arg == "--help") {
-        command = "help".into();
-        args.clear();
-    }
-    let outcome =
-        Flags::with_files(args.into_iter()).and_then(|args| run(&command, Flags::new(args)));
+    let outcome = run(&Vec::from_iter(std::env::args().skip(1)));
     let status = match outcome {
         Ok(true) => 0,
         Ok(false) => 3,
@@ -79,46 +70,32 @@ fn main() -> ExitCode {
     ExitCode::from(signalled.unwrap_or(status))
 }
 
-/// Runs a subcommand; false if an integrity verdict found a fault.
-fn run(command: &str, flags: Flags) -> error::Result<bool> {
-    match command {
-        "run" | "rpc" | "idle" | "backlog" | "churn" | "soak" | "fleet" => {
-            stop::listen(Second::Exits)?
+/// Runs a command line; false if an integrity verdict found a fault.
+fn run(args: &[String]) -> error::Result<bool> {
+    let is_help = |word: &str| matches!(word, "--help" | "-h");
+    match Vec::from_iter(args.iter().map(String::as_str))[..] {
+        [] => {
+            return Err(Error::Usage(format!(
+                "no command\n\n{}",
+                commands::overview()
+            )));
         }
-        "amqp10" | "mqtt" | "mqtt-sessions" | "stream" | "transactions" => {
-            stop::listen(Second::Exits)?
+        ["--version" | "version"] => println!("leveret-bench {}", env!("CARGO_PKG_VERSION")),
+        ["help"] | ["--help" | "-h", ..] | ["help", "--help" | "-h"] => {
+            println!("{}", commands::overview())
         }
-        // Brokers that it has started are not left behind.
-        "compare" | "latency" => stop::listen(Second::Hurries)?,
-        _ => {}
+        ["help", name, ..] => println!("{}", Command::find(name)?.help()),
+        [name, ref rest @ ..] if rest.iter().copied().any(is_help) => {
+            println!("{}", Command::find(name)?.help());
+        }
+        [name, ..] => {
+            let command = Command::find(name)?;
+            let flags = Flags::new(Flags::with_files(args[1..].iter().cloned())?);
+            if let Some(second) = command.second_signal {
+                stop::listen(second)?;
+            }
+            return (command.run)(flags);
+        }
     }
-    match command {
-        "run" => scenario::run(flags),
-        "rpc" => scenario::rpc(flags),
-        "idle" => scenario::idle(flags),
-        "amqp10" => amqp10::amqp10(flags),
-        "mqtt" => mqtt::rate(flags),
-        "mqtt-sessions" => mqtt::sessions(flags),
-        "stream" => stream::stream(flags),
-        "backlog" => scenario::backlog(flags),
-        "compare" => compare::compare(flags),
-        "latency" => compare::latency(flags),
-        "limit" => compare::limit(flags),
-        "relay" => relay::relay(flags),
-        "churn" => scenario::churn(flags),
-        "transactions" => scenario::transactions(flags),
-        "fleet" => fleet::fleet(flags),
-        "soak" => soak::soak(flags),
-        "--version" | "version" => {
-            println!("leveret-bench {}", env!("CARGO_PKG_VERSION"));
-            Ok(true)
-        }
-        "--help" | "help" | "-h" => {
-            print!("{USAGE}");
-            Ok(true)
-        }
-        other => Err(Error::Usage(format!(
-            "unknown subcommand {other:?}; see leveret-bench help"
-        ))),
-    }
+    Ok(true)
 }

@@ -108,7 +108,9 @@ fn tls_options(query: &str) -> std::result::Result<TlsOptions, String> {
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if !decode(value).is_some_and(|value| options.set(name, value)) {
-            return Err(format!("{pair:?} is no TLS option; see leveret-bench help"));
+            return Err(format!(
+                "{pair:?} is no TLS option; see leveret-bench help run"
+            ));
         }
     }
     Ok(options)

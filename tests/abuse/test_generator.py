@@ -1,6 +1,7 @@
 """`leveret-bench` over TLS, and the script that compares builds."""
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -67,13 +68,34 @@ def test_compare_takes_a_tls_address(binary, tls, tmp_path):
     assert done.returncode == 0 and "| clean |" in (tmp_path / "out.md").read_text(), done
 
 
+def test_fleet_calls_and_casts_over_tls(binary, tls, tmp_path):
+    uri, trust, identity = tls
+    load = "--agents 5 --conductors 1 --size 8192 --time 1 --call-period 0.2 --cast-period 0.2"
+    done = generate(binary, f"fleet {load} --json {tmp_path}/fleet.json --uri {uri}?{trust}&{identity}")
+    assert done.returncode == 0, done
+    _, steady, _ = phases = json.loads((tmp_path / "fleet.json").read_text())
+    assert steady["calls"]["count"] >= 5 <= steady["casts"]["count"]
+    assert [phase["disconnects"] for phase in phases] == [0, 0, 0]
+
+
+def test_each_command_has_its_own_help(binary):
+    overview = generate(binary, "--help").stdout
+    commands = re.findall(r"^  (\S+) ", overview, re.MULTILINE)
+    assert {"run", "fleet", "compare"} < set(commands) and len(overview.splitlines()) < 30
+    texts = {command: generate(binary, f"{command} --help").stdout for command in commands}
+    assert all(text.startswith(f"leveret-bench {command}: ") and len(text.splitlines()) < 50 for command, text in texts.items())
+    assert [command for command, text in texts.items() if "--agents" in text] == ["fleet"]
+    assert "cacertfile" in texts["fleet"] and generate(binary, "help fleet").stdout == texts["fleet"]
+    assert generate(binary, "flet --help").returncode == 2
+
+
 def test_tls_failures_name_their_cause(binary, tls, tmp_path):
     uri, trust, identity = tls
     for line, cause in [
         (f"run --uri {uri}?cacertfile={Authority(tmp_path, 'other').pem}&{identity}", "UnknownIssuer"),
         (f"run --uri {uri}?{trust}&{identity}&server_name_indication=other", 'not valid for name "other"'),
         (f"latency --out {tmp_path}/out.md --address A={uri}?cacertfile={tmp_path}/missing", f"cannot use {tmp_path}/missing for TLS"),
-        (f"fleet --uri {uri}?{trust}", "this command has no TLS"),
+        (f"fleet --agents 1 --uri {uri}?{trust}&{identity}&server_name_indication=other", 'not valid for name "other"'),
         (f"mqtt --uri {uri}?{trust}", "this command has no TLS"),
     ]:
         done = generate(binary, line)

@@ -12,7 +12,6 @@ from harness.cluster import rows
 from harness.paths import ROOT
 
 pytestmark = pytest.mark.leveret_only
-BUILD = "cargo build --release -p leveret-bench\n"
 
 
 @pytest.mark.timeout(600)
@@ -21,19 +20,18 @@ def test_commands_of_the_page_measure_three_nodes_in_other_namespaces(make, pyte
     # The network's number is not known yet.
     certificate, key = authority.sign("/CN=node1", "subjectAltName=" + ",".join(f"IP:198.18.{number}.11" for number in range(256)))
     cluster = make(**{"listeners.ssl.1": "0.0.0.0:5671", "ssl_options.certfile": certificate, "ssl_options.keyfile": key})
-    checkout = tmp_path / "checkout"
-    (checkout / "target/release").mkdir(parents=True)
-    (checkout / "target/release/leveret-bench").symlink_to(Path(pytestconfig.getoption("--binary")).resolve().with_name("leveret-bench"))
-    (checkout / "bench").symlink_to(ROOT / "bench")
-    shutil.copy(authority.pem, checkout / "ca.pem")
+    folder = tmp_path / "generator"
+    folder.mkdir()
+    (folder / "leveret-bench").symlink_to(Path(pytestconfig.getoption("--binary")).resolve().with_name("leveret-bench"))
+    shutil.copy(authority.pem, folder / "ca.pem")
     prepare, *on_generator, clean_up = manual.shell_blocks(ROOT / "docs/operate/benchmarking.md")
     addresses = {f"10.0.0.1{at + 1}": address for at, address in enumerate(cluster.network.addresses)}
 
     manual.run(cluster.nodes[0], prepare)
-    subprocess.run(["sh", "-ec", manual.adapted("".join(on_generator), {BUILD: "", **addresses})], cwd=checkout, check=True)
-    assert (checkout / "rates.md").read_text().count("| clean |") == 5
-    assert "| window-1000 | TLS | 1 |" in (checkout / "tls.md").read_text()
-    for curve, load in zip(json.loads((checkout / "latency.json").read_text())["curves"], ("bulk", "calls"), strict=True):
-        assert len(curve["steps"]) >= 2 and "Leveret p99.9" in (checkout / f"latency-{load}.svg").read_text()
+    subprocess.run(["sh", "-ec", "PATH=$PWD:$PATH\n" + manual.adapted("".join(on_generator), addresses)], cwd=folder, check=True)
+    assert (folder / "rates.md").read_text().count("| clean |") == 5
+    assert "| window-1000 | TLS | 1 |" in (folder / "tls.md").read_text()
+    for curve, load in zip(json.loads((folder / "latency.json").read_text())["curves"], ("bulk", "calls"), strict=True):
+        assert len(curve["steps"]) >= 2 and "Leveret p99.9" in (folder / f"latency-{load}.svg").read_text()
     manual.run(cluster.nodes[0], clean_up)
     assert "bench" not in [row["name"] for row in rows(cluster.nodes[0], "list_vhosts", "name")]

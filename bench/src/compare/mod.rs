@@ -61,6 +61,9 @@ const SINGLE_NODE: &str = include_str!("../../scenarios/single-node.txt");
 /// The scenarios without `--scenarios` if there is a cluster among the brokers.
 const THREE_NODES: &str = include_str!("../../scenarios/three-nodes.txt");
 
+/// The scenarios of `--scenarios servers`.
+const SERVERS: &str = include_str!("../../scenarios/servers.txt");
+
 struct Compare {
     scenarios: Vec<Scenario>,
     rounds: usize,
@@ -108,6 +111,7 @@ pub fn compare(mut flags: Flags) -> Result<bool> {
     let text = match flags.text("scenarios")? {
         None if brokers.iter().any(Candidate::is_cluster) => THREE_NODES.to_owned(),
         None => SINGLE_NODE.to_owned(),
+        Some(name) if name == "servers" && !Path::new(&name).is_file() => SERVERS.to_owned(),
         Some(path) => fs::read_to_string(&path).context(format!("reading {path}"))?,
     };
     let only = flags.text("only")?;

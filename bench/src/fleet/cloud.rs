@@ -227,10 +227,10 @@ impl<'a> Cloud<'a> {
     fn connect(&mut self, at: usize) {
         let slot = &mut self.slots[at];
         let (process, role) = (at / ROLES.len(), ROLES[at % ROLES.len()]);
-        let script = self
-            .plan
-            .script(&self.plan.uris[slot.node], role, process, self.start);
+        let uri = &self.plan.uris[slot.node];
+        let script = self.plan.script(uri, role, process, self.start);
         match Link::connect(
+            uri,
             self.addresses[slot.node],
             script,
             self.poll.registry(),

@@ -1,16 +1,18 @@
 //! One non-blocking connection of the fleet: it plays its script, then sends and receives messages.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
+use rustls::ClientConnection;
 
 use super::plan::{FRAME_MAX, Step};
 use crate::clock::{now_ns, seconds};
 use crate::error::{Context, Error, Result};
 use crate::net::other_method;
+use crate::uri::Uri;
 use crate::wire::{
     Cursor, FrameKind, MethodWriter, Properties, id, method_id, next_frame, put_ack, put_frame,
 };
@@ -64,6 +66,8 @@ impl Stamp {
 /// An open socket.
 pub(super) struct Link {
     stream: TcpStream,
+    /// Its handshake runs on the event loop, so that all agents connect at the same time.
+    tls: Option<Box<ClientConnection>>,
     /// The first step is sent, and waits for its answer.
     script: VecDeque<Step>,
     input: Vec<u8>,
@@ -76,11 +80,14 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn connect(
+        uri: &Uri,
         address: SocketAddr,
         script: Vec<Step>,
         registry: &Registry,
         token: Token,
     ) -> Result<Link> {
+        let session = uri.tls.as_ref().map(|options| options.session(&uri.host));
+        let tls = session.transpose()?.map(Box::new);
         let mut stream = TcpStream::connect(address).context("connecting")?;
         stream.set_nodelay(true).context("TCP_NODELAY")?;
         registry
@@ -92,6 +99,7 @@ impl Link {
             .unwrap_or_default();
         Ok(Link {
             stream,
+            tls,
             script: script.into(),
             input: Vec::new(),
             output,
@@ -125,7 +133,7 @@ impl Link {
     ) -> Result<()> {
         let mut buffer = [0; FRAME_MAX];
         loop {
-            match self.stream.read(&mut buffer) {
+            match self.read(&mut buffer) {
                 Ok(0) => return Err(Error::Eof),
                 Ok(length) => self.input.extend(buffer.get(..length).unwrap_or_default()),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
@@ -141,14 +149,39 @@ impl Link {
             self.output.extend(message);
             self.awaits_confirm = true;
         }
-        while !self.output.is_empty() {
-            match self.stream.write(&self.output) {
-                Ok(length) => drop(self.output.drain(..length)),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error).context("writing"),
-            }
+        match self.write() {
+            Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error).context("writing"),
+            _ => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Fails with `WouldBlock` only if the socket is empty, as edge-triggered epoll requires.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(tls) = &mut self.tls else {
+            return self.stream.read(buffer);
+        };
+        loop {
+            match tls.reader().read(buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                read => return read,
+            }
+            tls.read_tls(&mut self.stream)?;
+            tls.process_new_packets().map_err(io::Error::other)?;
+        }
+    }
+
+    /// Writes until all output is sent, the socket is full, or the TLS handshake needs an answer.
+    fn write(&mut self) -> io::Result<()> {
+        loop {
+            let length = match &mut self.tls {
+                Some(tls) if tls.wants_write() => tls.write_tls(&mut self.stream).map(|_| 0)?,
+                Some(tls) if tls.is_handshaking() => return Ok(()),
+                _ if self.output.is_empty() => return Ok(()),
+                Some(tls) => tls.writer().write(&self.output)?,
+                None => self.stream.write(&self.output)?,
+            };
+            self.output.drain(..length);
+        }
     }
 
     fn parse(&mut self, outgoing: &mut VecDeque<Vec<u8>>, received: &mut Vec<Stamp>) -> Result<()> {

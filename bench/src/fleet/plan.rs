@@ -94,9 +94,6 @@ fn handshake(uri: &Uri, heartbeat_s: u16) -> Vec<Step> {
 impl Plan {
     pub(super) fn take(flags: &mut Flags) -> Result<Plan> {
         let uris = take_uris(flags)?;
-        for uri in &uris {
-            uri.plain_address()?;
-        }
         let plan = Plan {
             uris,
             conductors: bounded(flags, "conductors", 8, 1000)?.max(1),
