@@ -7,7 +7,7 @@ WORKDIR /source
 COPY . .
 # The commit that `leveret --version` shows: --build-arg LEVERET_COMMIT=$(git rev-parse --short HEAD)
 ARG LEVERET_COMMIT
-RUN cargo build --profile packaged --locked -p leveret && broker/packaging/write-notices LICENSE-THIRD-PARTY
+RUN cargo build --profile packaged --locked -p leveret -p leveret-bench && broker/packaging/write-notices LICENSE-THIRD-PARTY
 
 FROM debian:bookworm-slim
 # rabbitmqadmin needs Python, and the probes of Bitnami's chart need curl. Outgoing TLS connections without a CA file trust the system's certificates.
@@ -18,7 +18,7 @@ RUN groupadd --system --gid 999 rabbitmq \
     && install -d -m 750 -o rabbitmq -g rabbitmq /var/lib/leveret \
     && install -d -m 1777 -o rabbitmq -g rabbitmq /var/lib/rabbitmq /var/log/rabbitmq \
     && install -d /etc/leveret /usr/share/leveret /opt/bitnami/rabbitmq/plugins
-COPY --from=build /source/target/packaged/leveret /usr/bin/leveret
+COPY --from=build /source/target/packaged/leveret /source/target/packaged/leveret-bench /usr/bin/
 COPY --from=build /source/LICENSE /source/LICENSE-THIRD-PARTY /usr/share/doc/leveret/
 COPY broker/operate/management/page/cli/rabbitmqadmin /usr/local/bin/rabbitmqadmin
 COPY broker/packaging/image/ /
@@ -33,6 +33,6 @@ RUN printf '%s = %s\n' management.tcp.ip 0.0.0.0 prometheus.tcp.ip 0.0.0.0 lever
 ENV HOME=/var/lib/rabbitmq
 VOLUME /var/lib/leveret /var/lib/rabbitmq
 EXPOSE 5551 5552 5671 5672 15671 15672 15691 15692 25672
-HEALTHCHECK --interval=10s --start-period=60s CMD ["/usr/sbin/rabbitmq-diagnostics", "check_running"]
+HEALTHCHECK --interval=10s --start-period=60s CMD ["/usr/sbin/rabbitmq-diagnostics", "check_readiness"]
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["start-node"]

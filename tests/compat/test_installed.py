@@ -77,4 +77,8 @@ def test_debian_package(pytestconfig, tmp_path):
     for script in ("bash-completion/completions/leveret", "zsh/vendor-completions/_leveret", "fish/vendor_completions.d/leveret.fish"):
         assert "list_queues" in (usr / "share" / script).read_text(), script
     assert (usr / "share/doc/leveret/README.md").is_file() and dead_links(usr / "share/doc/leveret") == []
+    assert "--agents" in output(usr / "bin/leveret-bench", "fleet", "--help")
+    needs = output("dpkg-deb", "--field", package, "Depends").strip().split(", ")
+    glibc = max(map(int, re.findall(r"GLIBC_2\.(\d+)", output("objdump", "-p", *(usr / "bin").iterdir()))))
+    assert {f"libc6 (>= 2.{glibc})", "procps"} < set(needs)
     check_serves(usr / "bin/leveret", tmp_path)

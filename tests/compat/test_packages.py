@@ -113,12 +113,16 @@ def test_image_boots_and_keeps_its_data_through_upgrade_and_removal(package, hos
     assert host.run("leveret consume jobs --peek") == "kept\n"
     if name == "leveret":
         assert host.run("tail -n 1 /etc/leveret/leveret.conf; stat -c '%G %a' /etc/leveret") == "# edited\nleveret 750\n"
+    host.run(f"leveret-bench --version; systemctl stop {unit}; {UPGRADE[kind]}")
+    assert state(host, unit) == ["enabled", "inactive"]
     host.run(f"systemctl disable --now {unit}; {UPGRADE[kind]}")
     assert state(host, unit) == ["disabled", "inactive"]
 
     host.run(f"systemctl enable --now {unit}; {REMOVE[kind]} {name}; test ! -e /usr/bin/leveret; test ! -L /usr/sbin/rabbitmqctl")
     assert main_pid(host, unit) == 0
-    host.run(f"{INSTALL[kind]}; systemctl start {unit}; rabbitmqctl authenticate_user nova secret")
+    host.run(INSTALL[kind])
+    assert (main_pid(host, unit) == 0) == ((kind, name) == ("rpm", PROVIDER))
+    host.run(f"systemctl start {unit}; rabbitmqctl authenticate_user nova secret")
     if kind == "deb":
         host.run(f"{APT} purge {name}; test ! -L /etc/systemd/system/multi-user.target.wants/{unit}.service")
         host.run("test ! -e /var/lib/leveret" if name == "leveret" else f"test -d {DATA}/journal")

@@ -4,10 +4,13 @@ None of them tells the nodes how many pods there are. The tests play the kubelet
 """
 
 import shutil
+import subprocess
+import sys
 from typing import ClassVar
 
 import pytest
 from harness.federation import until
+from harness.management import DEADLINE_S
 from harness.paths import ROOT
 from pods import pods
 from test_operators import PASSWORD, USER, bodies, conf, publish
@@ -35,6 +38,7 @@ class Chart:
     is_ordered = True
     data = "var/lib/rabbitmq"
     scratch: ClassVar[list[str]] = ["var/log/rabbitmq"]
+    # The first is the liveness probe.
     probes: ClassVar[list[str]] = ["rabbitmq-diagnostics -q check_running"]
     pre_stop = "true"
 
@@ -111,20 +115,25 @@ class Bitnami(Chart):
     ]
     pre_stop = "rabbitmqctl stop_app"
 
+    def __init__(self, all_pods):
+        super().__init__(all_pods)
+        # What other values of the chart change.
+        self.password, self.settings, self.variables = PASSWORD, {}, {}
+
     def prepare(self, pod, node):
         cleanup = {"cluster_formation.node_cleanup.interval": 10, "cluster_formation.node_cleanup.only_log_warning": "true"}
         sockets = {"backlog": 128, "nodelay": "true", "linger.on": "true", "linger.timeout": 0, "keepalive": "false"}
         settings = {"default_user": USER, "cluster_name": "mq", "cluster_partition_handling": "autoheal", "queue_leader_locator": "balanced"}
         settings |= {f"loopback_users.{USER}": "false", "prometheus.tcp.port": 9419}
         settings |= {f"tcp_listen_options.{option}": value for option, value in sockets.items()}
-        pod.write("/bitnami/rabbitmq/conf/rabbitmq.conf", conf(settings | DISCOVERY | cleanup))
+        pod.write("/bitnami/rabbitmq/conf/rabbitmq.conf", conf(settings | DISCOVERY | cleanup | self.settings))
         pod.write(f"/{self.home}/secrets/cookie", COOKIE)
-        pod.write(f"/{self.home}/secrets/password", PASSWORD)
+        pod.write(f"/{self.home}/secrets/password", self.password)
         variables = {"NODE_NAME": node, "MNESIA_DIR": f"/{self.data}/{node}", "LOGS": "-", "USERNAME": USER, "ULIMIT_NOFILES": "65535"}
         variables |= {"ERL_COOKIE_FILE": f"/{self.home}/secrets/cookie", "PASSWORD_FILE": f"/{self.home}/secrets/password"}
         variables |= {"PLUGINS": "rabbitmq_management, rabbitmq_peer_discovery_k8s, rabbitmq_auth_backend_ldap"}
         variables |= {"SECURE_PASSWORD": "yes", "DEFINITIONS_FILE": "/app/load_definition.json"}
-        variables |= dict.fromkeys(("FORCE_BOOT", "UPDATE_PASSWORD", "LDAP_ENABLE", "LOAD_DEFINITIONS"), "no")
+        variables |= dict.fromkeys(("FORCE_BOOT", "UPDATE_PASSWORD", "LDAP_ENABLE", "LOAD_DEFINITIONS"), "no") | self.variables
         pod.environment |= {f"RABBITMQ_{variable}": value for variable, value in variables.items()}
         # The init container logs with a script of the image.
         shutil.copytree(ROOT / "broker/packaging/image/opt", pod.root / "opt", dirs_exist_ok=True)
@@ -149,6 +158,12 @@ def test_chart_forms_one_cluster_and_restarts_it(three, kind):
         publish(three[ordinal - 1], b"%d" % ordinal)
         chart.start([ordinal], True)
 
+    # The kubelet must not restart a pod that only lacks a majority.
+    chart.delete(1, 2)
+    until(lambda: "majority" in three[0].run("rabbitmq-diagnostics -q check_readiness", None).stderr, "the survivor is not ready")
+    until(lambda: not three[0].is_open(5672), "the survivor refuses clients")
+    three[0].run(chart.probes[0])
+
     # After all pods were gone, the first is not ready by itself. The manual therefore asks for the policy Parallel.
     chart.delete(0, 1, 2)
     chart.create(0)
@@ -157,6 +172,39 @@ def test_chart_forms_one_cluster_and_restarts_it(three, kind):
     chart.start([1, 2], False)
     until(lambda: chart.is_ready(0), "the first pod is ready")
     assert bodies(three[0]) == [b"2", b"1", b"0"]
+
+
+def test_bitnami_updates_the_password_only_on_request_and_refuses_init_scripts(three):
+    chart, pod = Bitnami(three), three[0]
+    chart.start([0], True)
+    pod.stop()
+    chart.password = "-new 'one'"
+    chart.create(0).await_start()
+    pod.run(f"rabbitmqctl authenticate_user {USER} {PASSWORD}")
+    pod.stop()
+    chart.variables["UPDATE_PASSWORD"] = "yes"
+    chart.create(0)
+    until(lambda: pod.run(f"rabbitmqctl authenticate_user {USER} <$RABBITMQ_PASSWORD_FILE", None).returncode == 0, "the new password works")
+    assert pod.run(f"rabbitmqctl authenticate_user {USER} {PASSWORD}", None).returncode != 0
+    pod.stop()
+
+    # Kubernetes mounts each file of a ConfigMap as a link.
+    pod.write("/docker-entrypoint-initdb.d/init-scripts/..data/users.sh", "true")
+    (pod.root / "docker-entrypoint-initdb.d/init-scripts/users.sh").symlink_to("..data/users.sh")
+    assert chart.create(0).process.wait(DEADLINE_S) == 1
+    assert "initScripts" in pod.log() and "/init-scripts/users.sh" in pod.log()
+
+
+def test_bitnami_with_definitions_asks_for_parallel_pods_and_gets_its_user(three):
+    chart = Bitnami(three)
+    chart.settings = {"cluster_formation.target_cluster_size_hint": 3, "load_definitions": "/app/load_definition.json"}
+    chart.variables["LOAD_DEFINITIONS"] = "yes"
+    for pod in three:
+        pod.write("/app/load_definition.json", '{"vhosts": [{"name": "loaded"}]}')
+    chart.create(0)
+    until(lambda: "podManagementPolicy: Parallel" in three[0].log(), "the first pod says what to change")
+    chart.start([1, 2], False)
+    three[1].run("rabbitmqctl list_vhosts | grep loaded")
 
 
 def test_first_pod_without_its_volume_forms_no_second_cluster(three):
@@ -191,3 +239,20 @@ def test_first_pod_without_its_volume_forms_no_second_cluster(three):
     first.run("rabbitmqctl reset && rabbitmqctl start_app")
     chart.await_voters()
     assert bodies(first) == [b"kept"]
+
+
+def test_udp_syslog_follows_its_servers_name(three):
+    pod = three[0]
+    listen = "import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('127.0.0.3', 5140)); print(s.recv(9000))"
+    pod.write("/etc/nsswitch.conf", "hosts: files\n")
+    pod.write("/etc/hosts", "127.0.0.1 localhost\n127.0.0.2 logs\n")
+    pod.write("/etc/rabbitmq/rabbitmq.conf", conf({"log.syslog": "true", "log.syslog.host": "logs", "log.syslog.port": 5140, "log.console": "true"}))
+    pod.start()
+    pod.await_start()
+    pod.write("/etc/hosts", "127.0.0.1 localhost\n127.0.0.3 logs\n")
+    with subprocess.Popen(["ip", "netns", "exec", pod.namespace, sys.executable, "-c", listen], stdout=subprocess.PIPE, text=True) as server:
+        try:
+            until(lambda: pod.run("rabbitmqctl set_cluster_name mq") and server.poll() is not None, "a line reaches the new address")
+        finally:
+            server.kill()
+        assert "rabbitmq-server" in server.stdout.read()

@@ -15,11 +15,10 @@ Summary: %{package_summary}
 License: Apache-2.0
 Group: System Environment/Daemons
 Packager: %{package_maintainer}
-Requires: coreutils shadow-utils
+Requires: coreutils shadow-utils util-linux
 Recommends: ca-certificates
 Conflicts: rabbitmq-server
 %if "%{name}" != "leveret"
-Requires: util-linux
 Conflicts: leveret
 Provides: rabbitmq-server
 %endif
@@ -29,6 +28,12 @@ Provides: rabbitmq-server
 
 %install
 cp -a %{staged}/. %{buildroot}
+
+# Marks an upgrade for postinst. The argument of posttrans depends on the version of rpm.
+%pre
+if [ "$1" -gt 1 ]; then
+    touch /run/leveret-upgrade
+fi
 
 # Like RabbitMQ's RPM, `leveret-rabbitmq-server` does not enable its unit. Deployment tools rely on
 # that: they write the first user into the configuration before the first start.
@@ -58,6 +63,7 @@ fi
 %doc /usr/share/doc/leveret
 %doc /usr/share/man/man1/*
 /usr/bin/leveret
+/usr/bin/leveret-bench
 /usr/sbin/*
 /usr/lib/systemd/system/*
 /usr/libexec/leveret

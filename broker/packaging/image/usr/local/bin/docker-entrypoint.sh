@@ -34,9 +34,44 @@ if [ "$(id -u)" -eq 0 ]; then
 fi
 [ "$1" = start-node ] || exec "$@"
 
+# Whether the definitions of Bitnami's `loadDefinition` have users. They then decide the passwords.
+defines_users() {
+    [ "${RABBITMQ_LOAD_DEFINITIONS:-}" = yes ] && grep -qs '"users"' "${RABBITMQ_DEFINITIONS_FILE:-}"
+}
+
+# Runs a command of rabbitmqctl with the chart's user and password.
+with_login() {
+    printf '%s\n' "$RABBITMQ_PASSWORD" | rabbitmqctl -q "$1" -- "$RABBITMQ_USERNAME"
+}
+
+# Does what Bitnami's image does with its user, once the node serves. $1 says whether to create the user.
+set_up_user() {
+    until rabbitmqctl -q await_startup --timeout 10 >/dev/null 2>&1; do
+        kill -0 $$ 2>/dev/null || return 0
+        sleep 1
+    done
+    # A node that loads definitions creates no default user. Another pod may have created it.
+    if $1 && with_login add_user >/dev/null 2>&1; then
+        rabbitmqctl -q set_user_tags -- "$RABBITMQ_USERNAME" administrator
+    fi
+    [ "${RABBITMQ_UPDATE_PASSWORD:-}" = yes ] || return 0
+    if ! with_login authenticate_user >/dev/null 2>&1 && ! with_login change_password; then
+        echo "error: RABBITMQ_UPDATE_PASSWORD (auth.updatePassword): cannot change the password of $RABBITMQ_USERNAME." \
+            "The node stops, because the old password would stay valid" >&2
+        kill $$
+    fi
+}
+
 # Bitnami's chart has paths and variables of its own. A secret is in the variable, or in a file that it names.
 bitnami_etc=${SYS_PREFIX:-}/bitnami/rabbitmq/conf
 if [ -f "$bitnami_etc/rabbitmq.conf" ]; then
+    # These scripts expect the paths and the shell library of Bitnami's image, and may restrict access.
+    scripts=$(find -L "${SYS_PREFIX:-}/docker-entrypoint-initdb.d" -name '..*' -prune -o -type f -name '*.sh' -print 2>/dev/null || true)
+    if [ -n "$scripts" ]; then
+        printf '%s\n' "error: initScripts, initScriptsCM and initScriptsSecret are not supported, so these would not run:" "$scripts" \
+            "Remove them, and use loadDefinition, extraConfiguration or a Job" >&2
+        exit 1
+    fi
     export HOME="${SYS_PREFIX:-}/opt/bitnami/rabbitmq/.rabbitmq" RABBITMQ_CONFIG_FILE="$bitnami_etc/rabbitmq.conf"
     export RABBITMQ_MNESIA_BASE="$HOME/mnesia" RABBITMQ_NODENAME="${RABBITMQ_NODE_NAME:-rabbit}"
     export RABBITMQ_ENABLED_PLUGINS="${RABBITMQ_PLUGINS:-rabbitmq_management}"
@@ -48,6 +83,15 @@ if [ -f "$bitnami_etc/rabbitmq.conf" ]; then
     if [ -n "${RABBITMQ_ERL_COOKIE:-}" ]; then
         rm -f "$HOME/.erlang.cookie"
         (umask 077 && printf %s "$RABBITMQ_ERL_COOKIE" >"$HOME/.erlang.cookie")
+    fi
+    needs_user=false
+    if [ "${RABBITMQ_LOAD_DEFINITIONS:-}" = yes ] && [ ! -d "${RABBITMQ_MNESIA_DIR:-$RABBITMQ_MNESIA_BASE/$RABBITMQ_NODENAME}/journal" ]; then
+        needs_user=true
+    fi
+    if [ -n "${RABBITMQ_USERNAME:-}" ] && [ -n "${RABBITMQ_PASSWORD:-}" ] && ! defines_users; then
+        if $needs_user || [ "${RABBITMQ_UPDATE_PASSWORD:-}" = yes ]; then
+            set_up_user $needs_user &
+        fi
     fi
     exec rabbitmq-server
 fi
