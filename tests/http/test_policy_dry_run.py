@@ -1,4 +1,4 @@
-"""The dry run of a policy predicts what the real request then does. `cluster/placement/test_move_planner.py` has its moves."""
+"""The dry run of a policy predicts what the real request then does. `cluster/placement/test_policy_previews.py` has its moves."""
 
 import json
 import time
@@ -40,13 +40,31 @@ def test_dry_run_names_the_queues_and_the_drops_and_changes_nothing(api, vhost, 
     assert changes == [("large", None, "new"), ("long", "old", "new"), ("refusing", None, "new")]
     # A message keeps the TTL that its queue had when it arrived.
     assert drops(answer.json) == {("long", "max-length"): (2, 2), ("large", "max-length-bytes"): (1, 100)}
-    assert answer.json["totals"] == {"queues": 3, "moves": 0, "dropped_messages": 3, "uncounted_queues": 0}
+    assert answer.json["totals"] == {"queues": 3, "exchanges": 0, "moves": 0, "dropped_messages": 3, "uncounted_queues": 0}
     assert api.get(f"/{kind}/{vhost}/new").status == 404
     assert len(api.get("/events?search=policies").json) == events
     await_lengths(api, vhost, {"long": 5, "large": 3, "refusing": 5, "other": 5})
 
     assert api.put(f"/{kind}/{vhost}/new", policy).status == 201
     await_lengths(api, vhost, {"long": 3, "large": 2, "refusing": 5, "other": 5})
+
+
+@pytest.mark.parametrize("pattern", ["^orders", ""])
+def test_dry_run_names_the_exchanges(api, vhost, managed, name, pattern):
+    for exchange in "orders", "orders.old", "other":
+        api.put(f"/exchanges/{vhost}/{exchange}", {"type": "direct"})
+    definition = {"alternate-exchange": "amq.fanout"}
+    policy = {"pattern": pattern, "apply-to": "exchanges", "definition": definition}
+    preview = api.put(f"/policies/{vhost}/spare?dry_run=true", policy).json
+    text = ctl(managed.server, "set_policy", "-p", name, "--apply-to", "exchanges", "--dry-run", "spare", pattern, json.dumps(definition))
+
+    api.put(f"/policies/{vhost}/spare", policy)
+    real = [exchange["name"] for exchange in api.get(f"/exchanges/{vhost}").json if exchange.get("policy") == "spare"]
+    assert preview["exchanges"] == [{"name": exchange, "policy_before": None, "policy_after": "spare"} for exchange in real]
+    assert preview["totals"]["exchanges"] == len(real) >= 2
+    assert f"would affect 0 queues and {len(real)} exchanges" in text and "exchange 'orders' changes from no policy to 'spare'" in text
+    cleared = api.delete(f"/policies/{vhost}/spare?dry_run=true").json["exchanges"]
+    assert cleared == [{"name": exchange, "policy_before": "spare", "policy_after": None} for exchange in real]
 
 
 def test_clearing_a_policy_can_uncover_a_stricter_one(api, vhost, managed, name):

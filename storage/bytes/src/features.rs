@@ -133,6 +133,8 @@ features! {
         AwaitedDelays = 10,
         /// A new queue avoids the groups whose majority is on drained nodes.
         UndrainedPlacement = 10,
+        /// The metadata leader chooses the targets of all moving queues before any of them moves.
+        DirectedMoves = 10,
         /// One command creates a virtual host and its default limits.
         VhostWithLimits = 10,
         /// The metadata records which definitions a start has imported.

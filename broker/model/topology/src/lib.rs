@@ -104,7 +104,7 @@ pub use paused_links::{LINK_IS_PAUSED, LinkId};
 pub use pins::PIN_EXCHANGE;
 pub use placement::moves::{
     Destination as MoveDestination, GroupHistory, MOVE_QUEUES_MAX, MoveChange, MoveObstacle,
-    MovePlan, MoveTarget, Moves, OpenMove, ReplicaChoice, SHARING_QUEUES_MAX, Wish,
+    MovePlan, MoveTarget, Moves, OpenMove, Outlook, ReplicaChoice, SHARING_QUEUES_MAX, Wish,
 };
 pub use placement::{
     ADMISSIONS_MAX, Given, InitialMember, MemberRules, NodePlacement, PLACED_DURABLE,

@@ -126,11 +126,9 @@ pub fn grow_to_count(node: &Node, request: &Request) -> Result {
     let has_fewer = |queue: &QueueInfo| {
         let topology = node.topology();
         let is_growing = topology.moves().wishes.contains_key(&queue.id)
-            && match topology.destination_of(queue) {
-                MoveDestination::Everywhere => true,
-                MoveDestination::Class(class) => class.count > wanted,
-                MoveDestination::Group(_) => false,
-            };
+            && topology
+                .class_at(&topology.destination_of(queue))
+                .is_none_or(|class| class.count > wanted);
         !is_growing
             && topology
                 .placed_group(queue.group)

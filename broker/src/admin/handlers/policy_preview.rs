@@ -33,18 +33,32 @@ fn describe(verb: &str, preview: &PolicyPreview) -> Vec<String> {
         (total > listed).then(|| format!("  and {} more", total - listed))
     };
 
-    let mut lines = vec![format!("{verb} would affect {}.", queues(totals.queues))];
-    lines.extend(preview.queues.iter().map(|queue| {
-        let (name, after) = (quoted(&queue.name), policy(&queue.policy_after));
-        if queue.policy_before == queue.policy_after {
-            return format!("  queue {name} keeps {after}");
-        }
+    let exchanges = counted(totals.exchanges as u64, "exchange");
+    let mut lines = vec![format!(
+        "{verb} would affect {} and {exchanges}.",
+        queues(totals.queues)
+    )];
+    for (kind, objects, total) in [
+        ("queue", &preview.queues, totals.queues),
+        ("exchange", &preview.exchanges, totals.exchanges),
+    ] {
+        lines.extend(objects.iter().map(|object| {
+            let (name, after) = (quoted(&object.name), policy(&object.policy_after));
+            if object.policy_before == object.policy_after {
+                return format!("  {kind} {name} keeps {after}");
+            }
+            let before = policy(&object.policy_before);
+            format!("  {kind} {name} changes from {before} to {after}")
+        }));
+        lines.extend(rest(total, objects.len()));
+    }
+    lines.extend(preview.unknown_nodes.iter().map(|name| {
         format!(
-            "  queue {name} changes from {} to {after}",
-            policy(&queue.policy_before)
+            "ha-params names {}, which is not a node of this cluster. Other nodes stand in for it \
+             until it joins.",
+            quoted(name)
         )
     }));
-    lines.extend(rest(totals.queues, preview.queues.len()));
 
     lines.push(format!("{} would move.", queues(totals.moves)));
     lines.extend(preview.moves.iter().map(|planned| {

@@ -202,7 +202,10 @@ impl Command {
                     | Command::SetMaintenance(_)
                     | Command::FormGroup(_)
                     | Command::ChangeMoves(
-                        MoveChange::Start { .. } | MoveChange::Widen(_) | MoveChange::Choose(..)
+                        MoveChange::Start { .. }
+                            | MoveChange::Direct { .. }
+                            | MoveChange::Widen(_)
+                            | MoveChange::Choose(..)
                     )
             )
     }

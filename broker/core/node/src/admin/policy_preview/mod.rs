@@ -1,7 +1,7 @@
 //! Predicts what a change of a policy would do. Nothing here changes any state, and all of it blocks.
 //!
 //! The command runs on a copy of the metadata, so the prediction cannot differ from the real rules.
-//! `moves` then runs the planner on that copy, and `drops` applies the new limits to the messages.
+//! `moves` then runs the planners on that copy, and `drops` applies the new limits to the messages.
 
 mod drops;
 mod moves;
@@ -9,8 +9,12 @@ mod moves;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_topology::{Command, MoveDestination, Name, QueueInfo, Refusal, Topology};
+use leveret_topology::setting::HA_PARAMS;
+use leveret_topology::{
+    Command, ExchangeInfo, Name, QueueInfo, Refusal, ReplicaClass, SetPolicy, Topology,
+};
 use serde::Serialize;
+use serde_json::Value;
 
 use super::Admin;
 use crate::QueueReports;
@@ -23,7 +27,11 @@ const LISTED_MAX: usize = 1000;
 #[derive(Debug, Default, Serialize)]
 pub struct PolicyPreview {
     /// The queues to which the policy applies, before or afterwards.
-    pub queues: Vec<PreviewedQueue>,
+    pub queues: Vec<PreviewedObject>,
+    /// The same for exchanges.
+    pub exchanges: Vec<PreviewedObject>,
+    /// The names in `ha-params` that no member of the cluster has.
+    pub unknown_nodes: Vec<Name>,
     /// The queues that would move to other replicas.
     pub moves: Vec<PreviewedMove>,
     /// The space that those moves need on each node. It is empty without moves.
@@ -35,7 +43,7 @@ pub struct PolicyPreview {
 }
 
 #[derive(Debug, Serialize)]
-pub struct PreviewedQueue {
+pub struct PreviewedObject {
     pub name: Name,
     pub policy_before: Option<Name>,
     pub policy_after: Option<Name>,
@@ -77,6 +85,7 @@ pub struct PreviewedDrop {
 #[derive(Debug, Default, Serialize)]
 pub struct PreviewTotals {
     pub queues: usize,
+    pub exchanges: usize,
     pub moves: usize,
     pub dropped_messages: u64,
     /// The queues whose messages are missing from the figures, because they have no leader, or are
@@ -84,12 +93,51 @@ pub struct PreviewTotals {
     pub uncounted_queues: usize,
 }
 
+/// The class to which a queue is moving, if it is. The inner `None` stands for every node.
+type Pending = Option<Option<ReplicaClass>>;
 /// A queue before the change, and where it was moving then.
-type Earlier = (Arc<QueueInfo>, Option<MoveDestination>);
+type Earlier = (Arc<QueueInfo>, Pending);
 
-fn pending_destination(topology: &Topology, queue: &QueueInfo) -> Option<MoveDestination> {
+fn pending_destination(topology: &Topology, queue: &QueueInfo) -> Pending {
     let is_moving = topology.moves().wishes.contains_key(&queue.id);
-    is_moving.then(|| topology.destination_of(queue))
+    is_moving.then(|| topology.class_at(&topology.destination_of(queue)).cloned())
+}
+
+/// The nodes that a policy names and the cluster lacks. `own` is the name of this node.
+fn unknown_nodes(topology: &Topology, own: &str, set: &SetPolicy) -> Vec<Name> {
+    let listed = set.definition.get(HA_PARAMS.key).and_then(Value::as_array);
+    let names = listed.into_iter().flatten().filter_map(Value::as_str);
+    let is_known = |name: &str| name == own || topology.nodes().any(|node| &*node.name == name);
+    let unknown = BTreeSet::from_iter(names.filter(|name| !is_known(name)));
+    unknown.into_iter().map(Name::from).collect()
+}
+
+/// The exchanges that have the policy `name` before or after its change. `before` has all exchanges
+/// of the virtual host.
+fn affected_exchanges(
+    before: &[Arc<ExchangeInfo>],
+    topology: &Topology,
+    name: &Name,
+    is_operator: bool,
+) -> Vec<PreviewedObject> {
+    let policy_of = |exchange: &ExchangeInfo| {
+        if is_operator {
+            exchange.operator_policy.clone()
+        } else {
+            exchange.policy.clone()
+        }
+    };
+    let affected = before.iter().filter_map(|exchange| {
+        let policy_before = policy_of(exchange);
+        let policy_after = policy_of(topology.exchange(&exchange.vhost, &exchange.name)?);
+        let is_named = [policy_before.as_ref(), policy_after.as_ref()].contains(&Some(name));
+        is_named.then(|| PreviewedObject {
+            name: exchange.name.clone(),
+            policy_before,
+            policy_after,
+        })
+    });
+    affected.collect()
 }
 
 impl PolicyPreview {
@@ -106,9 +154,9 @@ impl PolicyPreview {
         admin.metadata.check_proposal(command, 0)?;
         let _one_at_a_time = admin.preview_lock.lock();
         let (mut topology, index) = admin.base.topology.copy()?;
-        let queues = topology
+        let (queues, exchanges) = topology
             .vhost(vhost)
-            .map(|vhost| vhost.queues())
+            .map(|vhost| (vhost.queues(), vhost.exchanges()))
             .unwrap_or_default();
         let earlier = queues.into_iter().map(|queue| {
             let destination = pending_destination(&topology, &queue);
@@ -119,6 +167,10 @@ impl PolicyPreview {
 
         let policy_of = |queue: &QueueInfo| queue.listed_policy(is_operator).cloned();
         let (mut preview, mut moving, mut limited) = (Self::default(), Vec::new(), Vec::new());
+        preview.exchanges = affected_exchanges(&exchanges, &topology, name, is_operator);
+        if let Command::SetPolicy(set) = command {
+            preview.unknown_nodes = unknown_nodes(&topology, admin.base.name(), set);
+        }
         for (before, destination) in earlier.into_values() {
             let Some(after) = topology.queue_by_id(before.id) else {
                 continue;
@@ -128,7 +180,7 @@ impl PolicyPreview {
                 .iter()
                 .any(|policy| policy.as_ref() == Some(name));
             if is_named || before.settings != after.settings {
-                preview.queues.push(PreviewedQueue {
+                preview.queues.push(PreviewedObject {
                     name: after.name.clone(),
                     policy_before,
                     policy_after,
@@ -151,7 +203,7 @@ impl PolicyPreview {
             preview.totals.uncounted_queues = uncounted.len();
             if let Some(mover) = (admin.queue_mover)().filter(|_| !moving.is_empty()) {
                 (preview.moves, preview.nodes) =
-                    moves::predict(&mover, &census, topology, index, &moving);
+                    moves::predict(&mover, &census, &topology, vhost, &moving);
             }
         }
         preview.summarize();
@@ -161,6 +213,7 @@ impl PolicyPreview {
     /// Adds the lists up, and keeps their most important entries.
     fn summarize(&mut self) {
         self.totals.queues = self.queues.len();
+        self.totals.exchanges = self.exchanges.len();
         self.totals.moves = self.moves.len();
         self.totals.dropped_messages = self.drops.iter().map(|dropped| dropped.messages).sum();
         let rank = |planned: &PreviewedMove| (planned.waits_for.is_none(), planned.queue.clone());
@@ -168,6 +221,8 @@ impl PolicyPreview {
         self.drops
             .sort_by_key(|dropped| std::cmp::Reverse(dropped.messages));
         self.queues.truncate(LISTED_MAX);
+        self.exchanges.truncate(LISTED_MAX);
+        self.unknown_nodes.truncate(LISTED_MAX);
         self.moves.truncate(LISTED_MAX);
         self.drops.truncate(LISTED_MAX);
     }

@@ -26,11 +26,11 @@ pub(super) enum Ending {
     Failed,
 }
 
-/// The queues that are to move, unless a restore holds them.
+/// The queues that are to move, unless they wait for their target or a restore holds them.
 pub(super) fn wishing(topology: &Topology) -> impl Iterator<Item = &Arc<QueueInfo>> {
     let ids = topology.moves().wishes.keys();
     let queues = ids.filter_map(|id| topology.queue_by_id(*id));
-    queues.filter(|queue| RestoreHold::of_queue(queue).is_none())
+    queues.filter(|queue| RestoreHold::of_queue(queue).is_none() && !topology.is_undirected(queue))
 }
 
 /// An attempt for one source group.
@@ -59,7 +59,10 @@ impl Attempt<'_> {
         if !met.is_empty() {
             return self.end_wishes(met);
         }
-        let first = self.token as usize % all.len().max(1);
+        if all.is_empty() {
+            return Ending::Deferred;
+        }
+        let first = self.token as usize % all.len();
         all.rotate_left(first);
         let mut ending = Ending::Blocked;
         for (destination, queues) in all {
@@ -84,6 +87,7 @@ impl Attempt<'_> {
                 topology,
                 space,
                 base_groups,
+                busy: &[],
                 source,
                 destination,
             };

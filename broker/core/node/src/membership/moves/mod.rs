@@ -4,6 +4,7 @@
 //! lost their driver.
 //!
 //! - `planner` decides which queues move now, and where to. `space` gathers its inputs.
+//! - `rehearsal` chooses the targets of all sources at once, on the metadata leader.
 //! - `attempt` starts what the planner decides, and `driver` runs that move.
 //! - `requests` is the target's side.
 //! - `balance` chooses the queues that `rebalance` asks to move.
@@ -13,11 +14,13 @@ pub(crate) mod balance;
 mod driver;
 mod pace;
 pub(crate) mod planner;
+pub(crate) mod rehearsal;
 mod requests;
 mod space;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
@@ -72,6 +75,8 @@ pub(crate) struct QueueMover {
     /// When the catch-up rate allows this node's next step.
     next_step: Mutex<Instant>,
     fences: Fences,
+    /// Whether this node is planning the targets of queues.
+    is_directing: AtomicBool,
     /// The recently measured size of each group, and the time of that measurement.
     group_sizes: Mutex<LiteMap<GroupId, (u64, Instant)>>,
 }
@@ -86,6 +91,7 @@ impl QueueMover {
             pauses: Mutex::default(),
             next_step: Mutex::new(leveret_host::now()),
             fences: Fences::default(),
+            is_directing: AtomicBool::new(false),
             group_sizes: Mutex::default(),
         })
     }
@@ -95,6 +101,7 @@ impl QueueMover {
         let mut stalled = LiteMap::new();
         // The groups that have queues to move, and the metadata index at which they were listed.
         let (mut sources, mut listed_at) = (BTreeSet::new(), None);
+        let mut has_undirected = false;
         while !self.groups.is_stopping() {
             let changed = self.base.topology.changed.notified();
             let (open, has_wishes) = {
@@ -118,7 +125,12 @@ impl QueueMover {
                 let latest = Some((index, self.base.topology().moves().wishes.len()));
                 if std::mem::replace(&mut listed_at, latest) != latest {
                     sources.clear();
-                    sources.extend(wishing(&self.base.topology()).map(|queue| queue.group));
+                    let topology = self.base.topology();
+                    sources.extend(wishing(&topology).map(|queue| queue.group));
+                    has_undirected = topology.undirected_queues().next().is_some();
+                }
+                if has_undirected {
+                    self.start_directing();
                 }
                 sources
                     .iter()
@@ -204,6 +216,20 @@ impl QueueMover {
                 .await
                 .is_ok()
         {}
+    }
+
+    /// Starts to plan the targets of queues, if this node leads the metadata group.
+    fn start_directing(self: &Arc<Self>) {
+        let may_direct = self.groups.is_ready()
+            && self.groups.metadata_leader().is_some()
+            && !self.groups.is_shutting_down();
+        if may_direct && !self.is_directing.swap(true, Ordering::AcqRel) {
+            let mover = Arc::clone(self);
+            leveret_host::spawn_blocking(move || {
+                mover.direct_queues();
+                mover.is_directing.store(false, Ordering::Release);
+            });
+        }
     }
 
     /// Starts an attempt for a group that has queues to move, if this node serves it.

@@ -1,7 +1,7 @@
 //! Decides which queues of a group move now, and to which group. It is pure.
 //!
-//! Every move passes through here, whether a policy, a command or `rebalance` has asked for it. The
-//! dry run of a policy calls the same functions on a copy of the metadata.
+//! Every move passes through here, whether a policy, a command or `rebalance` has asked for it.
+//! `rehearsal` calls it to choose the target, and `attempt` to check that choice before the start.
 
 #[cfg(test)]
 mod tests;
@@ -107,6 +107,8 @@ pub(crate) struct Planner<'a> {
     pub space: &'a Space,
     /// The ids of all base groups.
     pub base_groups: &'a [GroupId],
+    /// Groups that are to be chosen last, because they are in moves that `topology` omits.
+    pub busy: &'a [GroupId],
     pub source: GroupId,
     pub destination: &'a MoveDestination,
 }
@@ -175,7 +177,13 @@ impl Planner<'_> {
         // Sources that start at the same time break a tie differently.
         let emptiest = |groups: &[GroupId]| {
             let free = groups.iter().copied().filter(is_free);
-            free.min_by_key(|id| (topology.queue_count(*id), id ^ source))
+            free.min_by_key(|id| {
+                (
+                    self.busy.contains(id),
+                    topology.queue_count(*id),
+                    id ^ source,
+                )
+            })
         };
         let Some(class) = topology.class_at(self.destination) else {
             self.count_away(topology.nodes().map(|node| node.id), bytes)?;
@@ -204,7 +212,8 @@ impl Planner<'_> {
             return Err(fewest_away.err().unwrap_or(MoveObstacle::Unavailable));
         }
         let existing = emptiest(&groups);
-        let has_empty = existing.is_some_and(|group| topology.queue_count(group) == 0);
+        let has_empty = existing
+            .is_some_and(|group| topology.queue_count(group) == 0 && !self.busy.contains(&group));
         if can_create && (groups.is_empty() || !is_complete && !has_empty) {
             return Ok(Some(MoveTarget::New(nodes)));
         }

@@ -35,6 +35,7 @@ use crate::replicas::rpc::PeerRpc;
 
 pub(crate) use self::commands::removal_obstacle;
 pub use self::commands::{GrowSelection, ReplicaCommands, ReplicaError};
+pub(crate) use self::planner::balanced;
 pub use self::planner::{Conditions, Reason};
 pub(crate) use self::replicas::{LifecycleError, Replicas};
 pub use self::steps::Running;

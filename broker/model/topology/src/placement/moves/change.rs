@@ -4,12 +4,12 @@ use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Destination, GroupHistory, MOVE_QUEUES_MAX, MoveObstacle, MovePlan, OpenMove, ReplicaChoice,
-    SHARING_QUEUES_MAX,
+    Destination, GroupHistory, MOVE_QUEUES_MAX, MoveObstacle, MovePlan, MoveTarget, OpenMove,
+    ReplicaChoice, SHARING_QUEUES_MAX,
 };
 use crate::model::{QueueId, QueueInfo};
 use crate::outcome::Outcome;
-use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT};
+use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT, ReplicaClass};
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
@@ -23,6 +23,16 @@ pub enum MoveChange {
     Assign(Vec<(QueueId, u32)>),
     /// Gives the class of this placed group a further group, unless it has all that it may have.
     Widen(u32),
+    /// Records the [target](super::Wish::target) of those of `queues` that lack one and ask for
+    /// `class`. It needs cluster version 10.
+    Direct {
+        /// The queues, all of one durability.
+        queues: Vec<QueueId>,
+        /// The class of the target, or `None` for a base group.
+        class: Option<ReplicaClass>,
+        /// The target, unless no group can take the queues now.
+        target: Option<MoveTarget>,
+    },
     /// Opens a move for those of `queues` that have the same destination as the first.
     Start {
         /// The group of the queues.
@@ -120,6 +130,11 @@ impl Topology {
                     self.add_group(index, class, durable, &nodes);
                 }
             }
+            MoveChange::Direct {
+                queues,
+                class,
+                target,
+            } => self.direct(index, queues, class.as_ref(), target.as_ref()),
             MoveChange::Start {
                 source,
                 base,
@@ -296,7 +311,10 @@ impl Topology {
         let is_unused = |id: &u32| {
             self.queues_in(*id) == 0
                 && moves.of_group(*id).is_none()
-                && moves.wishes.values().all(|wish| wish.group != Some(*id))
+                && moves
+                    .wishes
+                    .values()
+                    .all(|wish| wish.group.or(wish.target) != Some(*id))
         };
         ids.find(is_unused).filter(|_| self.has_moves())
     }

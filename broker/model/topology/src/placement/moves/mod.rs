@@ -3,9 +3,11 @@
 //! - `wishes` decides which queues are to move.
 //! - `change` has the commands that start, switch and abort a move.
 //! - `plan` checks the target that a planner has chosen.
+//! - `outlook` is the copy of the placement in which a planner tries out moves.
 //! - `recovery` finds moved queues after a forced recovery.
 
 mod change;
+mod outlook;
 mod plan;
 mod recovery;
 mod wishes;
@@ -15,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::change::MoveChange;
+pub use self::outlook::Outlook;
 pub use self::plan::{MovePlan, MoveTarget};
 pub use self::wishes::{Destination, ReplicaChoice};
 use crate::model::QueueId;
@@ -36,6 +39,10 @@ pub struct Wish {
     /// The group that `rebalance` has chosen. Otherwise any group of the requested class will do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<u32>,
+    /// The group that the metadata leader has planned. It holds while that group has the requested
+    /// class. The queue's own group stands for none: the source's leader then chooses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<u32>,
     /// Why the move cannot start, or why its last attempt was aborted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<MoveObstacle>,

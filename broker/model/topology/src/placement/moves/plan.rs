@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Destination;
 use super::change::is_durable;
+use crate::model::QueueId;
 use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT, ReplicaClass};
 use crate::refusal::Refusal;
 use crate::state::Topology;
@@ -91,13 +92,55 @@ impl Topology {
                 let is_alike = is_durable(*group) == is_durable(source);
                 (is_free && is_alike && self.class_in(*group) == class).then_some(*group)
             }
-            MoveTarget::New(nodes) => {
-                let eligible = self.eligible_nodes().map(|node| node.id);
-                let known = BTreeSet::from_iter(eligible.filter(|node| nodes.contains(node)));
-                let class = class.filter(|_| known.len() == nodes.len()).cloned();
-                class.and_then(|class| self.add_group(id, class, is_durable(source), nodes))
+            MoveTarget::New(_) => {
+                let class = class.cloned();
+                self.group_for(id, class.as_ref(), is_durable(source), &plan.target)
             }
         };
         target.ok_or_else(outdated)
+    }
+
+    /// The id of a target, which is created if it is new. `None` if its nodes cannot have it.
+    pub(super) fn group_for(
+        &mut self,
+        index: u64,
+        class: Option<&ReplicaClass>,
+        durable: bool,
+        target: &MoveTarget,
+    ) -> Option<u32> {
+        match target {
+            MoveTarget::Group(group) => Some(*group),
+            MoveTarget::New(nodes) => {
+                let eligible = self.eligible_nodes().map(|node| node.id);
+                let known = BTreeSet::from_iter(eligible.filter(|node| nodes.contains(node)));
+                let class = class.filter(|_| known.len() == nodes.len())?;
+                self.add_group(index, class.clone(), durable, nodes)
+            }
+        }
+    }
+
+    /// Applies [`MoveChange::Direct`](super::MoveChange::Direct).
+    pub(super) fn direct(
+        &mut self,
+        index: u64,
+        queues: &[QueueId],
+        class: Option<&ReplicaClass>,
+        target: Option<&MoveTarget>,
+    ) {
+        let known = queues.iter().filter_map(|id| self.queue_by_id(*id));
+        let current = known.filter(|queue| {
+            self.is_undirected(queue) && self.class_at(&self.destination_of(queue)) == class
+        });
+        let sources = Vec::from_iter(current.map(|queue| (queue.id, queue.group)));
+        let Some(durable) = sources.first().map(|(_, source)| is_durable(*source)) else {
+            return;
+        };
+        let group = target.and_then(|target| self.group_for(index, class, durable, target));
+        for (id, source) in sources {
+            let alike = group.filter(|group| is_durable(*group) == is_durable(source));
+            if let Some(wish) = self.table.moves.wishes.get_mut(&id) {
+                wish.target = alike.or(Some(source));
+            }
+        }
     }
 }

@@ -85,13 +85,34 @@ impl Topology {
             self.eligible_nodes().next().is_some()
                 || groups.any(|(id, group)| id == queue.group || !group.is_reduced())
         };
-        match wish.and_then(|wish| wish.group) {
-            Some(group) => Destination::Group(group),
-            None => self
-                .class_for(self.requested_replicas(queue))
-                .filter(can_have_group)
-                .map_or(Destination::Everywhere, Destination::Class),
+        if let Some(group) = wish.and_then(|wish| wish.group) {
+            return Destination::Group(group);
         }
+        let requested = self
+            .class_for(self.requested_replicas(queue))
+            .filter(can_have_group)
+            .map_or(Destination::Everywhere, Destination::Class);
+        let target = wish.and_then(|wish| wish.target);
+        target
+            .filter(|target| self.is_at(*target, &requested))
+            .map_or(requested, Destination::Group)
+    }
+
+    /// Whether a queue is to move, and waits for the metadata leader to plan its target.
+    pub fn is_undirected(&self, queue: &QueueInfo) -> bool {
+        let moves = &self.table.moves;
+        let wish = moves.wishes.get(&queue.id);
+        wish.is_some_and(|wish| wish.group.or(wish.target).is_none())
+            && ClusterFeature::DirectedMoves.is_on(self)
+            && moves.of_queue(queue.id).is_none()
+            && self.is_misplaced(queue)
+    }
+
+    /// The queues for which [`Topology::is_undirected`] holds, in the order of their ids.
+    pub fn undirected_queues(&self) -> impl Iterator<Item = &QueueInfo> {
+        let ids = self.table.moves.wishes.keys();
+        let queues = ids.filter_map(|id| Some(&**self.queue_by_id(*id)?));
+        queues.filter(|queue| self.is_undirected(queue))
     }
 
     /// The replicas that a queue asks for, if any: by an operator's choice, its policies or its
@@ -227,11 +248,11 @@ impl Topology {
 
     /// Replaces a queue's wish, and aborts its move if that leads elsewhere.
     fn wish(&mut self, queue: &QueueInfo, group: Option<u32>) {
-        let obstacle = None;
-        self.table
-            .moves
-            .wishes
-            .insert(queue.id, Wish { group, obstacle });
+        let wish = Wish {
+            group,
+            ..Wish::default()
+        };
+        self.table.moves.wishes.insert(queue.id, wish);
         let destination = self.destination_of(queue);
         let open = self.table.moves.of_queue(queue.id);
         let is_met = self.is_at(queue.group, &destination);

@@ -53,6 +53,7 @@ impl Cluster {
             topology: &self.topology,
             space: &self.space,
             base_groups: &BASE_GROUPS,
+            busy: &[],
             source: first.group,
             destination: &self.topology.destination_of(first),
         };

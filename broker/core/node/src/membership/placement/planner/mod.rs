@@ -12,9 +12,12 @@ mod view;
 use std::collections::BTreeSet;
 
 use leveret_cluster::GroupId;
-use leveret_topology::{PlacementChange, ReplicaState, Topology};
+use leveret_topology::{Outlook, PlacementChange, ReplicaState, Topology};
 
 use self::view::{Group, Host, groups, hosts};
+
+/// The most changes that [`balanced`] tries out.
+const REHEARSED_CHANGES_MAX: usize = 2000;
 
 /// What the planner needs to know beyond the metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -133,12 +136,33 @@ pub(super) fn next_fitting_move(
     settled.sort_by_key(|group| group.voters.iter().filter(|host| host.is_live).count());
     let mut additions = settled.iter().copied().filter_map(addition);
     let due = additions.find(|planned| !receiving.contains(&planned.node));
-    if due.is_some() || !moving.is_empty() {
+    // The groups that those queues will get change the balance.
+    let awaits_groups = || topology.undirected_queues().next().is_some();
+    if due.is_some() || !moving.is_empty() || awaits_groups() {
         return due;
     }
     let improvements = settled.iter().copied().filter_map(improvement);
     let best = improvements.max_by_key(|(gain, _)| *gain);
     best.map(|(_, best)| best)
+}
+
+/// The placement in which the planner's changes end.
+pub(crate) fn balanced(mut outlook: Outlook, conditions: &Conditions) -> Outlook {
+    for _ in 0..REHEARSED_CHANGES_MAX {
+        let topology = outlook.topology();
+        let unsettled = topology
+            .placed_groups()
+            .find(|(_, placed)| !placed.is_settled());
+        let settlement = unsettled.map(|(group, placed)| PlacementChange::Settle {
+            group,
+            revision: placed.revision,
+        });
+        let next = settlement.or_else(|| Some(next_move(topology, conditions)?.change));
+        if !next.is_some_and(|change| outlook.apply(change)) {
+            break;
+        }
+    }
+    outlook
 }
 
 /// The nodes on which a group would start again empty. There are none if no node can take it.
