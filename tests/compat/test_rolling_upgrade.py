@@ -17,8 +17,9 @@ from harness.history import Confirm, Send
 from harness.management import Three
 from harness.options import address
 from harness.paths import TESTS
-from harness.quiet import assert_quiet
+from harness.quiet import assert_quiet, quietly
 from harness.servers import Leveret, StartFailed, free_port
+from harness.traffic import traffic
 from previous_release import PREVIOUS
 from wire import Wire
 
@@ -377,3 +378,15 @@ def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, clos
     assert equal_mirrors(cluster.nodes)
     joiner.stop()
     check_refuses_its_data(joiner, old)
+
+
+def test_upgrade_under_ordinary_traffic_leaves_no_warning_and_no_finding(old, new, closing, tmp_path):
+    """The previous release warns of planned stops, so a node's log counts from its upgrade on."""
+    cluster = closing(Cluster(old, tmp_path / "cluster")).start()
+    with traffic(cluster.nodes, tmp_path) as clients, contextlib.ExitStack() as upgraded:
+        for node in cluster.nodes:
+            upgrade_steps.replace_binary(node, new)
+            upgraded.enter_context(quietly([node], since_start=True))
+            clients.await_work()
+        upgrade_steps.run(cluster.nodes[0], upgrade_steps.FINALIZE)
+        clients.await_work()

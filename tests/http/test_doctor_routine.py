@@ -61,7 +61,7 @@ def test_start_drain_backup_and_rolling_restart(cluster, tmp_path):
     fill(first)
     ctl(second, "drain")
     consume(first)
-    until(lambda: [it[0] for it in findings(cluster.managed(0), 600)] == ["node_drained"], "only the drain is reported")
+    until(lambda: [it[0] for it in findings(first, 600)] == ["node_drained"], "only the drain is reported")
     ctl(second, "revive")
     assert_quiet(members(cluster))
 

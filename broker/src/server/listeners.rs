@@ -18,20 +18,32 @@ enum Closure {
 }
 
 impl Closure {
-    /// The connection.close text, and the advice for the operator.
-    fn texts(self) -> (&'static str, &'static str) {
+    /// The text of connection.close.
+    fn reason(self) -> &'static str {
         match self {
-            Closure::Minority => (
-                "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'",
-                "Start the missing nodes, or repair the network",
+            Closure::Minority => {
+                "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'"
+            }
+            Closure::Drained => leveret_node::DRAINED,
+            Closure::Stopped => STOPPED,
+        }
+    }
+
+    /// Only a closure that no operator has asked for is a warning.
+    fn log(self) {
+        match self {
+            Closure::Minority => tracing::warn!(
+                "closing all client connections: this node reaches no majority of the cluster. \
+                 Their unacknowledged messages are requeued. Start the missing nodes, or repair \
+                 the network"
             ),
-            Closure::Drained => (
-                leveret_node::DRAINED,
-                "Run `leveret ctl revive` to accept clients again",
+            Closure::Drained => tracing::info!(
+                "closing all client connections: this node is drained. Their unacknowledged \
+                 messages are requeued. Run `leveret ctl revive` to accept clients again"
             ),
-            Closure::Stopped => (
-                STOPPED,
-                "Run `leveret ctl start_app` to accept clients again",
+            Closure::Stopped => tracing::info!(
+                "closing all client connections: this node is stopped. Their unacknowledged \
+                 messages are requeued. Run `leveret ctl start_app` to accept clients again"
             ),
         }
     }
@@ -91,16 +103,13 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                 stopped = Some(open.stop().await);
             }
             (open, Some(closure)) => {
-                let (reason, advice) = closure.texts();
+                let reason = closure.reason();
                 // The first pass closes all connections. Later passes close those that were in the
                 // handshake when the listeners closed.
                 let last_ms = std::mem::replace(&mut disconnected_ms, node.now_ms());
                 let mut since_ms = last_ms.saturating_sub(OPENING_MAX_MS);
                 if let Some(open) = open {
-                    tracing::warn!(
-                        "closing all client connections (clients are sent away): {reason}; their \
-                         unacknowledged messages are requeued. {advice}"
-                    );
+                    closure.log();
                     optional::close(node).await;
                     stopped = Some(open.stop().await);
                     since_ms = 0;

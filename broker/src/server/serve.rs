@@ -141,10 +141,12 @@ pub(super) async fn serve(
         }
         () = node.stop().conversion_requested() => None,
         () = node.stop().rejoin_requested() => None,
+        () = node.stop().removal_requested() => None,
         notice = is_replaced => {
             tracing::error!(
                 "restarting without clients because a cluster has a member of this name with \
-                 another disk. Run `leveret ctl status` for the options"
+                 another disk; this node has probably lost its data directory. Run `leveret ctl \
+                 status` to see how to rejoin the cluster or stay standalone"
             );
             let noted = node.formation().mark_replaced(&notice);
             if noted.is_ok() {

@@ -251,15 +251,22 @@ async fn clean_up(node: Arc<Node>, host: Arc<InProcess>, (vhost, name): Key, old
                 tracing::warn!(
                     %vhost,
                     queue,
-                    "a shovel's source has a new address. If that is another cluster, the queue \
-                     at the old one keeps filling; drain and delete it"
+                    "a shovel's source has a new address. If that is another cluster, the \
+                     shovel's queue stays on the old one and keeps filling. Consume its messages \
+                     there, and delete it"
                 );
             }
             return;
         }
     }
     if let Err(reason) = old.remove_buffer().await {
-        tracing::warn!(%vhost, queue, %reason, "the queue of a removed shovel stays; drain and delete it");
+        tracing::warn!(
+            %vhost,
+            queue,
+            %reason,
+            "the queue of a removed shovel stays at its source, and may keep filling. Consume its \
+             messages there, and delete it"
+        );
     }
 }
 

@@ -217,8 +217,12 @@ impl Waiting {
     /// Whether the wait ends without operator action once the other nodes are running.
     pub fn ends_by_itself(&self) -> bool {
         matches!(self, Waiting::Unreachable(_) | Waiting::Founder(_))
+            || matches!(self, Waiting::Refused(_, reason) if reason == MEMBER_STARTING)
     }
 }
+
+/// The refusal of a member that cannot admit a node yet. The previous release sends this text too.
+pub const MEMBER_STARTING: &str = "the member is still starting";
 
 impl fmt::Display for Waiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -259,12 +263,13 @@ impl fmt::Display for Waiting {
             ),
             Waiting::Replaced(name) => write!(
                 f,
-                "{name} is a member already, with another disk: leveret ctl forget_cluster_node {name} \
-                 on a member first"
+                "{name} is a member already, with another disk. Run `leveret ctl \
+                 forget_cluster_node {name}` on a member first"
             ),
             Waiting::Stopped(via) => write!(
                 f,
-                "it is stopped (start_app), and joins the cluster of {via} only after start_app or join_cluster"
+                "this node is stopped, and joins the cluster of {via} only after start_app or \
+                 join_cluster"
             ),
             Waiting::Refused(via, reason) => {
                 write!(f, "{via} refuses to admit this node: {reason}")

@@ -17,7 +17,8 @@ pub(super) fn resume(journal: &Journal, data_dir: &Path, mode: Mode) -> Result<(
         };
         tracing::error!(
             dir = %dir.display(),
-            "the journal's watermark file is missing or damaged; {consequence}. Check the disk"
+            "the journal's watermark file is missing or damaged; the node cannot tell whether the \
+             end of its journal is complete, so {consequence}. Check the disk"
         );
         if mode.clustered {
             let path = data_dir.join("cluster");

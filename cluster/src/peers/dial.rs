@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::exits::{SUSPECT_REDIAL_MAX, is_suspected};
 use super::link::{Link, PeerId, RequestError};
 use super::open::open;
+use super::rejection::may_pass;
 use super::repeats::Repeats;
 use super::{
     ContactRecorder, Entry, Inner, Peer, PeerState, heartbeat, kind, pulse, relay, reverse, slot,
@@ -348,7 +349,9 @@ pub(super) async fn keep(
                 // The exit of a peer has its own warning.
                 let has_exited = inner.board.state(entry.peer.node).0 == PeerState::Gone
                     && matches!(error, DialError::Nobody(_));
-                if has_exited || super::NotReady::of(&error).is_some() {
+                let may_pass = matches!(&error, DialError::Handshake(error) if may_pass(error))
+                    && entry.rejection.lock().lasting_reason().is_none();
+                if has_exited || may_pass || super::NotReady::of(&error).is_some() {
                     tracing::debug!(peer = %entry.address(), "{text}");
                 } else if text != complaint && purpose == Purpose::Raft {
                     tracing::warn!(

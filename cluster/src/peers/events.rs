@@ -113,6 +113,8 @@ struct Known {
     status: Option<Status>,
     /// If only a refused connection has made the peer `Gone`: the time of its last traffic before.
     refused_after_ms: Option<u64>,
+    /// The boot number of the last process that has announced a planned stop.
+    stopped_boot: Option<u64>,
 }
 
 /// The states of all peers, and the events of their changes.
@@ -133,6 +135,18 @@ impl Board {
     /// process that is `Gone` never becomes `Silent`.
     pub(super) fn set(&self, state: PeerState, peer: &PeerId) {
         self.change(state, peer, None);
+    }
+
+    /// Marks a process `Gone` because it has said goodbye.
+    pub(super) fn set_exited(&self, peer: &PeerId, is_planned: bool) {
+        if is_planned {
+            self.known.lock().entry(peer.node).or_default().stopped_boot = Some(peer.boot);
+        }
+        self.set(PeerState::Gone, peer);
+    }
+
+    pub(super) fn stopped_boot(&self, node: NodeId) -> Option<u64> {
+        self.known.lock().get(&node)?.stopped_boot
     }
 
     /// Marks a process `Gone` without proof, because its port refuses connections.

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::complaints::Complaints;
 use super::inbound::{Answers, Inbound};
 use super::link::PeerId;
+use super::rejection::may_pass;
 use super::throttle::Source;
 use super::{ContactRecorder, Inner, dial, relay};
 use crate::wire::frame::FrameReader;
@@ -95,8 +96,13 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
                     tracing::debug!(%address, "a connection was not taken yet: {error}");
                 }
                 Err(error) => {
-                    let error = error.to_string();
-                    let said = complaints.lock().say(address.ip(), &error, Instant::now());
+                    let (may_pass, error) = (may_pass(&error), error.to_string());
+                    let (from, now) = (address.ip(), Instant::now());
+                    if may_pass && !complaints.lock().has_lasted(from, &error, now) {
+                        tracing::debug!(%address, "a connection was not taken: {error}");
+                        return;
+                    }
+                    let said = complaints.lock().say(from, &error, now);
                     if let Some(unsaid) = said {
                         let unsaid = Some(unsaid).filter(|times| *times > 0);
                         tracing::warn!(

@@ -70,7 +70,10 @@ impl ContactRecorder {
                 (self.inner.handlers.on_status)(self.peer.node, &status);
                 self.inner.board.set_status(self.peer.node, status);
             }
-            kind::GOODBYE => self.inner.board.set(PeerState::Gone, &self.peer),
+            kind::GOODBYE => self
+                .inner
+                .board
+                .set_exited(&self.peer, frame.body.is_empty()),
             kind::REVERSE => {
                 if let Some(entry) = &self.entry {
                     super::reverse::answer(&self.inner, entry);

@@ -81,7 +81,7 @@ pub(crate) mod kind {
     pub const OF_CONNECTIONS: u8 = 240;
     /// With the sender's status on `raft` connections, empty on others.
     pub const HEARTBEAT: u8 = 240;
-    /// The sender's process is about to end.
+    /// The sender's process is about to end. The body is empty, or one byte after a failure.
     pub const GOODBYE: u8 = 241;
     /// The port where the sender listens, u16, on `raft` connections.
     pub const LISTENS: u8 = 242;
@@ -348,6 +348,11 @@ impl Peers {
         self.0.board.state(node)
     }
 
+    /// Whether the process `boot` of a peer has said goodbye, and has not failed.
+    pub fn has_stopped_as_planned(&self, node: NodeId, boot: u64) -> bool {
+        self.0.board.stopped_boot(node) == Some(boot)
+    }
+
     /// Whether a lost peer is up again, or its next process has connected to this node. That
     /// process can send requests before this node reaches it.
     pub fn is_back(&self, node: NodeId) -> bool {
@@ -464,6 +469,15 @@ impl Peers {
     /// Stops accepting and dialling, sends a goodbye to all peers, and closes all connections.
     /// Takes at most a second. The listening address is free afterwards.
     pub async fn stop(&self) {
+        self.stop_with(Bytes::new()).await;
+    }
+
+    /// Like [`Peers::stop`], and tells the peers that this node has failed.
+    pub async fn stop_after_failure(&self) {
+        self.stop_with(Bytes::from_static(&[1])).await;
+    }
+
+    async fn stop_with(&self, goodbye: Bytes) {
         self.0.stopping.store(true, Ordering::Relaxed);
         let tasks = std::mem::take(&mut *self.0.tasks.lock());
         for task in &tasks {
@@ -480,7 +494,7 @@ impl Peers {
         for link in &links {
             if link.purpose() == Purpose::Raft {
                 // A peer that misses the goodbye detects the exit itself.
-                let _ = link.push(Lane::Urgent, kind::GOODBYE, 0, Bytes::new());
+                let _ = link.push(Lane::Urgent, kind::GOODBYE, 0, goodbye.clone());
             }
             link.sender().close();
         }

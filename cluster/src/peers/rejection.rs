@@ -2,6 +2,7 @@
 //!
 //! A handshake carries its reason as text, and earlier releases send these texts too.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -9,8 +10,9 @@ use tokio::time::Instant;
 use super::DialError;
 use crate::wire::handshake::HandshakeError;
 
-/// Handshakes that fail for less than this can be those of an exiting process.
-const REJECTION_MIN: Duration = Duration::from_secs(3);
+/// Handshakes that fail for less than this can be those of a node that exits, starts, or has yet to
+/// learn of a change of the members.
+pub(super) const REJECTION_MIN: Duration = Duration::from_secs(3);
 
 /// Why a node refuses a handshake while it is starting or catching up.
 #[derive(Clone, Copy)]
@@ -46,6 +48,19 @@ impl NotReady {
         };
         let mut possible = possible.iter().copied();
         possible.find(|it| reason.contains(it.text()))
+    }
+}
+
+/// Whether a handshake can fail like this while a node exits or starts, or the members change. Such
+/// a failure is a warning only once it has lasted for [`REJECTION_MIN`].
+pub(super) fn may_pass(error: &HandshakeError) -> bool {
+    match error {
+        HandshakeError::Unfit { .. } | HandshakeError::Refused { .. } => true,
+        HandshakeError::Stream(error) => matches!(
+            error.kind(),
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+        ),
+        _ => false,
     }
 }
 

@@ -75,6 +75,8 @@ pub struct Watched<T, E = FileError> {
     seen: Mutex<Fingerprint>,
     /// Why the last reload failed.
     failure: Mutex<Option<String>>,
+    /// Whether that failure has yet to be logged.
+    is_unlogged: AtomicBool,
     reviewed: Mutex<Instant>,
 }
 
@@ -103,6 +105,7 @@ impl<T: Loaded, E: From<FileError> + fmt::Display + 'static> Watched<T, E> {
             load: Box::new(load),
             seen,
             failure: Mutex::new(None),
+            is_unlogged: AtomicBool::new(false),
             reviewed: Mutex::new(Instant::now()),
         }))
     }
@@ -194,18 +197,29 @@ trait Watch: Send + Sync {
 impl<T: Loaded, E: From<FileError> + fmt::Display + 'static> Watch for Watched<T, E> {
     fn poll(&self, always: bool) {
         let is_due = self.reviewed.lock().elapsed() >= REVIEW_INTERVAL;
-        match self.reload(always) {
+        let reloaded = self.reload(always);
+        // A certificate and its key are replaced one after the other. A failure is therefore logged
+        // only if the next poll finds the same files, or if the operator has asked for the reload.
+        let has_failed = matches!(reloaded, Some(Err(_)));
+        let was_unlogged = self
+            .is_unlogged
+            .swap(has_failed && !always, Ordering::Relaxed);
+        let is_final = (has_failed && always) || (was_unlogged && reloaded.is_none());
+        let failure = self.failure.lock().clone();
+        if let Some(error) = failure.filter(|_| is_final) {
+            tracing::error!(
+                "the changed {} cannot be used: {error}; keeping the previous ones. Fix the files \
+                 before this node restarts",
+                self.what
+            );
+        }
+        match reloaded {
             Some(Ok(())) => {
                 tracing::info!("reloaded the {}", self.what);
                 self.review();
             }
-            Some(Err(error)) => tracing::error!(
-                "the changed {} cannot be used: {error}; keeping the previous ones. Fix the files \
-                 before this node restarts",
-                self.what
-            ),
             None if is_due => self.review(),
-            None => {}
+            Some(Err(_)) | None => {}
         }
     }
 

@@ -2,47 +2,22 @@
 
 import itertools
 import json
-import os
-import signal
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
+from contextlib import ExitStack
 from threading import Event
 
 import pytest
 from harness.cluster import ctl, rows
 from harness.federation import until
 from harness.paths import TESTS
+from harness.traffic import program
 from judge import application_runs
 from test_oslo_suite import address
 
 pytestmark = pytest.mark.leveret_only
 
-HERE = Path(__file__).parent
 TASKS = 100
-
-
-@contextmanager
-def program(command, log, **variables):
-    """Yields a function that sends the program a line, and returns the line of its answer."""
-    with log.open("w") as errors:
-        process = subprocess.Popen(
-            command, cwd=HERE, env=os.environ | variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True, start_new_session=True
-        )
-
-    def ask(line):
-        print(line, file=process.stdin, flush=True)
-        answer = process.stdout.readline()
-        assert answer, log.read_text()[-3000:]
-        return answer
-
-    try:
-        yield ask
-    finally:
-        os.killpg(process.pid, signal.SIGKILL)
-        process.communicate()
 
 
 @pytest.mark.timeout(900)

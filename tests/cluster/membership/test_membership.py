@@ -202,14 +202,14 @@ def test_a_node_that_was_forgotten_is_told_and_its_disk_never_comes_back(cluster
     assert name_of(three) not in status(one)["disk_nodes"]
     until(lambda: three.look() is not None, "the node that was removed runs on")
     assert "was removed from the cluster" in three.log()
-    assert three.wait() != 0
+    assert three.wait() == 0
     wait_for_voters(one, 2)
     load.at_work()
     # With the same data it is told again; with none it is a new node of the old name.
     three.start(wait=False)
     until(lambda: three.look() is not None, "the node that was removed runs again")
     assert "was removed from the cluster" in three.log()
-    three.wait()
+    assert three.wait() != 0
     wipe(three)
     three.start()
     seen = wait_for_voters(one, 3)

@@ -184,17 +184,17 @@ def test_a_node_of_a_cluster_is_reset_and_joins_again_when_it_is_told_to(cluster
     ctl(three, "reset")
     assert members(one) == all_of([one, two])
     # It finds them, and does not come back before somebody wants it.
-    until(lambda: "it is stopped (start_app)" in ctl(three, "cluster_status", code=69), "it does not find its cluster")
+    until(lambda: "this node is stopped, and joins" in ctl(three, "cluster_status", code=69), "it does not find its cluster")
     assert members(one) == all_of([one, two]) and not serves(three)
     # As it does after another one.
     ctl(three, "reset")
-    until(lambda: "it is stopped (start_app)" in ctl(three, "cluster_status", code=69), "it does not find its cluster")
+    until(lambda: "this node is stopped, and joins" in ctl(three, "cluster_status", code=69), "it does not find its cluster")
     ctl(three, "start_app")
     until(lambda: members(one) == all_of(cluster.nodes), "the node is no member again")
     assert keeps(three, "q") and serves(three)
     ctl(three, "stop_app")
     ctl(three, "reset")
-    until(lambda: "it is stopped (start_app)" in ctl(three, "cluster_status", code=69), "it does not find its cluster")
+    until(lambda: "this node is stopped, and joins" in ctl(three, "cluster_status", code=69), "it does not find its cluster")
     # Nobody starts a process again that ended in good order. Whoever does wants it to serve.
     assert three.stop() == 0
     three.start()

@@ -67,7 +67,10 @@ def test_failover_is_two_lines_and_a_clean_stop_logs_no_error(cluster):
     ctl(one, "await_online_nodes", "3")
     seen = failovers()
     assert len(seen) >= 4 and seen == (["started", "complete"] * len(seen))[: len(seen)]
+    mark = len(one.log())
     for node in (three, two, one):
         assert node.stop() == 0
+        until(lambda: lines(one, f"INFO node has stopped as planned{peer}", mark), "the stop is not logged")
+        assert not lines(one, "WARN node is gone", mark)
         assert len(lines(node, "Server startup complete")) == 1
         assert not lines(node, "ERROR|peer=\\d")

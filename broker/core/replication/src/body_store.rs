@@ -314,8 +314,8 @@ impl BodyStore {
                 if let Err(error) = self.pager.remove_segment(segment.id) {
                     tracing::warn!(
                         %error,
-                        "cannot remove a segment of the pager; its disk space stays in use. \
-                         Check the file system"
+                        "cannot remove a file of paged-out transient messages; its disk space \
+                         stays in use. Check the file system"
                     );
                 }
             }

@@ -70,8 +70,8 @@ impl<'a> Hold<'a> {
             vhost = vhost.as_deref(),
             queue = queue.as_deref(),
             ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-            "one step of an operation took over 100 ms; clients of its group waited for it. Check \
-             the node's CPU and disk load"
+            "one step of an operation took over 100 ms; the clients of all queues in this group \
+             had to wait meanwhile. If this repeats, check the node's CPU and disk load"
         );
     }
 }

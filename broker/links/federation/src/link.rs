@@ -220,7 +220,8 @@ impl Link {
                 name = key.name.as_str(),
                 upstream = key.upstream,
                 count,
-                "federation link dropped unroutable messages. Bind a queue to keep them"
+                "federation link dropped unroutable messages; no binding of the local exchange \
+                 matched, so they are lost. Bind a queue to keep them"
             );
         }
     }

@@ -106,7 +106,8 @@ impl Runner {
 impl Drop for Runner {
     fn drop(&mut self) {
         if let Err(reason) = self.stop() {
-            tracing::error!(%reason, "the embedded broker did not stop cleanly");
+            tracing::error!(%reason, "the embedded broker did not stop cleanly; its next start recovers the data as \
+                 after a crash. Correct the cause in `reason`");
         }
     }
 }

@@ -20,6 +20,7 @@ pub struct Stop {
     next: Mutex<Next>,
     conversion: Notify,
     rejoin: Notify,
+    removal: Notify,
     /// The threads that block on the node's runtime.
     blocked: WorkTracker,
 }
@@ -109,9 +110,25 @@ impl Stop {
         self.rejoin.notified().await;
     }
 
+    /// Makes the node shut down and exit without an error, because an operator has removed it.
+    pub(crate) fn request_removal(&self) {
+        self.request_exit();
+        self.removal.notify_one();
+    }
+
+    /// Waits until the node must shut down because it was removed. Only one waiter is woken.
+    pub async fn removal_requested(&self) {
+        self.removal.notified().await;
+    }
+
+    /// Whether the node stops because of an error.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.reason.lock().is_some()
+    }
+
     /// Whether a stop was requested.
     pub(crate) fn is_requested(&self) -> bool {
-        self.reason.lock().is_some() || self.is_exiting()
+        self.has_failed() || self.is_exiting()
     }
 
     /// Whether an exit was requested.

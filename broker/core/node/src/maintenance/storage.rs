@@ -104,8 +104,9 @@ impl Storage {
         if has_streams && let Err(error) = self.reclaim(0) {
             tracing::warn!(
                 %error,
-                "cannot store the next offsets of the streams; they may go back if the node \
-                 crashes again before a checkpoint. Check the free disk space"
+                "cannot store the next offsets of the streams; if the node crashes again before a \
+                 checkpoint, new messages may get offsets that were used before. Check the free \
+                 disk space"
             );
         }
     }

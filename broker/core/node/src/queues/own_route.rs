@@ -50,9 +50,9 @@ impl OwnMessage<'_, '_> {
             tracing::warn!(
                 vhost = self.vhost,
                 exchange = self.exchange,
-                "routing a will, an event or a copy from a history takes too much work; the \
-                 message and those behind it are late. Use fewer selectors and wildcards behind \
-                 this exchange"
+                "routing an MQTT will, a broker event or a message of a recent-history exchange \
+                 takes too much work; that message and those behind it arrive late. Use fewer \
+                 selectors and wildcards in the bindings of this exchange"
             );
         }
         run_blocking(LONG_BYTES, || {
@@ -96,8 +96,9 @@ pub(crate) fn route_own_checked(
         tracing::warn!(
             vhost,
             exchange,
-            "routing a trace takes too much work; the trace is lost for some of its queues. Use \
-             fewer selectors and wildcards behind this exchange"
+            "routing a trace takes too much work; some of the bound queues do not get this traced \
+             copy, and the original message is not affected. Use fewer selectors and wildcards in \
+             the bindings of this exchange"
         );
     }
     (routing.queues, DuplicateChecks::of(routing.rules))

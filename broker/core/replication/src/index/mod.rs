@@ -125,8 +125,8 @@ impl IndexStore {
             tracing::warn!(
                 group,
                 %error,
-                "cannot write an index file; the new part of the index stays in memory and goes \
-                 into the checkpoint. Check the free disk space and the open-file limit"
+                "cannot write an index file; no message is lost, but memory and checkpoints grow \
+                 until a write succeeds. Check the free disk space and the open-file limit"
             );
         }
         let named = Mutex::new(BTreeSet::new());

@@ -131,7 +131,9 @@ pub(super) async fn bind(
                     name = shovel.name,
                     exchange,
                     %closed,
-                    "shovel reads through an exclusive queue, so reconnects lose messages"
+                    "shovel reads through an exclusive queue, so reconnects lose messages; its \
+                     user may not declare a lasting queue at the source. Give that user all \
+                     permissions on names that start with 'shovel: '"
                 );
                 client.open_again().await?;
             }

@@ -95,7 +95,9 @@ pub async fn wait_before_first_start(config: &Config) -> Result<(), JoinError> {
         return Ok(());
     };
     tracing::warn!(
-        "this node has no data but a cluster member's name; it serves no clients. Run `leveret ctl forget_cluster_node` for it on a member, and it joins as a new node"
+        "this node's data directory is empty, but its cluster has a member of this name; it \
+         serves no clients. Run `leveret ctl forget_cluster_node` for it on another node, and it \
+         joins as a new member"
     );
     Ok(join_file::note(&config.node.data_dir, &notice.members)?)
 }

@@ -102,7 +102,10 @@ impl Membership {
             self.replicas.follow_placement();
             self.placement.move_replicas();
             self.reconcile_groups();
-            if self.detector.without_majority() >= METADATA_LEASE
+            // The members close their connections to a node once they have removed it.
+            let is_dismissed = self.expects_removal()
+                && self.detector.up_nodes() != self.detector.reachable_nodes();
+            if (is_dismissed || self.detector.without_majority() >= METADATA_LEASE)
                 && polled_at.age() >= FORGOTTEN_POLL_INTERVAL
             {
                 polled_at = leveret_host::now();

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use leveret_cluster::bootstrap::MEMBER_STARTING;
 use leveret_cluster::identity::IdentityError;
 use leveret_cluster::raft::codec::Malformed;
 use leveret_topology::Refusal;
@@ -12,7 +13,7 @@ use crate::base::data_dir::DataDirError;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum MembershipError {
-    #[error("the member is still starting")]
+    #[error("{MEMBER_STARTING}")]
     MemberStarting,
     #[error("the member is leaving the cluster")]
     MemberLeaving,

@@ -80,21 +80,37 @@ pub(crate) fn claim_placed_group(topology: &Topology, own: u64) -> Option<Placem
         let revision = placed.revision;
         let votes = |r: &PlacedReplica| r.state == ReplicaState::Voter;
         let is_only_initial = matches!(placed.initial[..], [only] if only.node == own);
-        if placed.replica(own).is_some_and(|r| votes(r) && (r.started || is_only_initial)) {
+        if placed
+            .replica(own)
+            .is_some_and(|r| votes(r) && (r.started || is_only_initial))
+        {
             let node = placed.targets().find(|node| *node != own)?;
-            return Some(PlacementChange::Remove { group, revision, node });
+            return Some(PlacementChange::Remove {
+                group,
+                revision,
+                node,
+            });
         }
         if placed.replica(own).is_some() {
             // The replica is being added or removed, and may be complete.
-            return Some(PlacementChange::Inherit { group, revision, node: own });
+            return Some(PlacementChange::Inherit {
+                group,
+                revision,
+                node: own,
+            });
         }
         tracing::warn!(
             group,
             queues = topology.queues_in(group),
-            "this node has no replica of a group; its queues stay declared, and their messages are lost"
+            "force_standalone_boot found no replica of a group on this node; the group's queues \
+             stay declared, and their messages are lost"
         );
         let nodes = vec![own];
-        Some(PlacementChange::Recreate { group, revision, nodes })
+        Some(PlacementChange::Recreate {
+            group,
+            revision,
+            nodes,
+        })
     })
 }
 

@@ -13,7 +13,7 @@ use crate::membership::placement::removal_obstacle;
 use crate::replicas::groups::member_ids::current_change;
 
 /// The error with which a node stops when it learns that it was removed.
-pub(crate) const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";
+pub(crate) const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it stops, and can join again only with an empty data directory";
 
 impl Membership {
     /// Removes a node for good and waits until no group has it. Blocks: do not call on a runtime
@@ -131,9 +131,24 @@ impl Membership {
 
     pub(super) fn mark_forgotten(&self) {
         // `SeqCst` pairs with `leave`, which accesses the two flags in the opposite order.
-        if !self.forgotten.swap(true, Ordering::SeqCst) && !self.is_leaving.load(Ordering::SeqCst) {
+        if self.forgotten.swap(true, Ordering::SeqCst) || self.is_leaving.load(Ordering::SeqCst) {
+            return;
+        }
+        if self.base.readiness().not_ready_reason().is_none() && self.expects_removal() {
+            tracing::info!("{FORGOTTEN}");
+            self.base.stop().request_removal();
+        } else {
             self.stop_as_forgotten();
         }
+    }
+
+    /// Whether this node's own metadata show its removal, so that it was not removed in its absence.
+    pub(super) fn expects_removal(&self) -> bool {
+        let (topology, id) = (self.base.topology(), self.groups.id());
+        topology.forgotten_node(id).is_some()
+            || topology
+                .node(id)
+                .is_some_and(|own| own.state == NodeState::Leaving)
     }
 
     /// Stops this node because it was removed from its cluster.

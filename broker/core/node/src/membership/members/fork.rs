@@ -33,9 +33,10 @@ impl Membership {
             let is_refusing = metadata.forked_requests() > refused;
             if was_refusing && is_refusing && metadata.figures().applied_index == applied {
                 tracing::error!(
-                    "the other nodes have continued from older copies; this node keeps its data, \
-                 disconnects from them and serves no clients. Run `leveret ctl \
-                 force_standalone_boot` on it to reach its messages"
+                    "the other nodes have continued from older copies of their data directories, \
+                     and lack data that this node has; this node keeps its data, disconnects from \
+                     them and serves no clients. Run `leveret ctl force_standalone_boot` on it to \
+                     reach its messages"
                 );
                 return peers.stop().await;
             }

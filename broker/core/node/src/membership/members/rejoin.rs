@@ -47,9 +47,9 @@ pub(super) async fn order(base: Arc<Base>, roster: Roster) {
         return;
     }
     tracing::error!(
-        "this node's data are a copy from before its cluster changed its members; it sets them \
-         aside and restarts to rejoin. Messages that it has confirmed alone are not in the cluster. \
-         Run `leveret ctl check_damage`"
+        "this node's data are a copy from before its cluster changed its members; it moves them \
+         to the folder set-aside, and restarts to rejoin. Any messages that it has confirmed \
+         since it started from that copy are not in the cluster. Run `leveret ctl check_damage`"
     );
     let written = leveret_host::spawn_blocking(move || {
         let data_dir = &base.config.node.data_dir;

@@ -45,9 +45,11 @@ impl Cycles {
             queue = source.name.as_str(),
             target = target.name.as_str(),
             total,
-            "dead-letter cycle: the target has dead-lettered this message before and does not get \
-             it again. Without another target, a durable queue keeps the message as stuck unless it \
-             says at-most-once. Check the dead-letter exchanges of these queues"
+            "dead-letter cycle: a message of `queue` would return to `target`, which has \
+             dead-lettered it before, so it is not delivered there. If it reaches no other queue, \
+             a durable `queue` keeps it as stuck, unless its dead-letter-strategy is \
+             at-most-once; otherwise it is lost. Change the dead-letter exchange of one of these \
+             queues"
         );
     }
 }

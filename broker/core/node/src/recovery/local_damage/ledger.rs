@@ -129,8 +129,8 @@ impl Ledger {
             Err(error) => {
                 tracing::error!(
                     %error,
-                    "cannot write the damage report; no message is set aside until that succeeds. \
-                     Check the disk"
+                    "cannot write the damage report; queues with a damaged message wait until \
+                     that succeeds. Check the disk and the permissions of the data directory"
                 );
                 return Err(error);
             }

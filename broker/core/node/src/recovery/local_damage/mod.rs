@@ -57,8 +57,9 @@ impl Damage {
         if let losses @ 1.. = ledger.losses().len() {
             tracing::warn!(
                 losses,
-                "data was lost to damage, and no operator has acknowledged that. Run `leveret ctl \
-                 check_damage`"
+                "data was lost to damage before this start, and no operator has acknowledged \
+                 that. Run `leveret ctl check_damage` to see the losses, and then `leveret ctl \
+                 acknowledge_damage`"
             );
         }
         Damage {

@@ -227,8 +227,9 @@ impl Scrubber {
             {
                 tracing::warn!(
                     error = error.to_string(),
-                    "the scrub did not finish and starts again in a minute. Check the open-file \
-                 limit and the permissions of the data directory"
+                    "the daily check of the stored data (the scrub) did not finish; it starts \
+                     again in a minute. Check the open-file limit and the permissions of the data \
+                     directory"
                 );
                 retry_ms = self.base.now_ms() + RETRY_MS;
             }

@@ -264,9 +264,9 @@ impl Repair {
         tracing::error!(
             group,
             queues,
-            "the only replica of a group is an older copy or damaged; its queues continue from what \
-             it has or from a replica that was being added, and any later messages are lost. \
-             Run `leveret ctl check_damage`"
+            "the only replica of a group is an older copy or damaged; its queues continue with \
+             the messages that can be recovered, and any later ones are lost. Run `leveret ctl \
+             check_damage`"
         );
         check.noted.insert(key)
     }

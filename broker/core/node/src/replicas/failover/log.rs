@@ -42,6 +42,37 @@ impl FailoverLog {
 }
 
 impl Failover {
+    /// Warns of an unreachable peer, unless this node exits. No peer answers a removed node.
+    pub(super) fn log_silence(&self, node: u64) {
+        if self.base.stop().is_exiting() {
+            return;
+        }
+        tracing::warn!(
+            peer = %self.rpc.peer_name(node),
+            state = ?PeerState::Silent,
+            "node is silent: it has sent no heartbeat within cluster.silence_ms. If the other \
+             nodes are a majority, they take over its queues, keep all confirmed messages, and \
+             redeliver what its consumers held. Check its host and the network"
+        );
+    }
+
+    /// Logs the end of a peer's process. Only one that it has not planned is a warning.
+    pub(super) fn log_exit(&self, node: u64, is_planned: bool) {
+        let peer = self.rpc.peer_name(node);
+        if is_planned {
+            tracing::info!(%peer, "node has stopped as planned");
+            return;
+        }
+        tracing::warn!(
+            %peer,
+            state = ?PeerState::Gone,
+            "node is gone: it has failed or was killed, or its port refuses connections. If the \
+             other nodes are a majority, they take over its queues, keep all confirmed messages, \
+             and redeliver what its consumers held. Read its log and restart it, or check the \
+             firewall"
+        );
+    }
+
     /// Logs the start of a failover. Call after the lost peer's leaderships were cleared.
     pub(super) fn log_failover_start(&self, node: u64, state: PeerState) {
         if self.groups.is_shutting_down() {

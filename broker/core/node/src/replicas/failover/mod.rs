@@ -102,25 +102,13 @@ impl Failover {
                     self.leadership.elect_after_timeout(&peers);
                 }
                 PeerEvent::Silent { node, .. } => {
-                    tracing::warn!(
-                        peer = %self.rpc.peer_name(node),
-                        state = ?PeerState::Silent,
-                        "node is silent: no heartbeat within cluster.silence_ms; a majority \
-                         keeps all confirmed messages and redelivers those that its consumers \
-                         held. Check its host and the network"
-                    );
+                    self.log_silence(node);
                     self.leadership.elect_after_timeout(&peers);
                     self.handle_peer_lost(node);
                     self.log_failover_start(node, PeerState::Silent);
                 }
-                PeerEvent::Gone { node, .. } => {
-                    tracing::warn!(
-                        peer = %self.rpc.peer_name(node),
-                        state = ?PeerState::Gone,
-                        "node is gone: it has stopped, or its port refuses connections; a majority \
-                         keeps all confirmed messages and redelivers those that its consumers \
-                         held. Restart it, or check the firewall"
-                    );
+                PeerEvent::Gone { node, boot, .. } => {
+                    self.log_exit(node, peers.has_stopped_as_planned(node, boot));
                     self.leadership.elect_after_exit(node);
                     self.handle_peer_lost(node);
                     self.log_failover_start(node, PeerState::Gone);

@@ -200,8 +200,9 @@ impl Leases {
         if gaps == GAPS_LOGGED {
             tracing::warn!(
                 peer = %self.rpc.peer_name(peer),
-                "a peer answers too slowly for the delivery lease; consumers on this node wait for \
-                 the queues that it leads, and no message is lost. Check the link and the load"
+                "a peer answers too slowly for the delivery lease; consumers on this node get no \
+                 deliveries from the queues that the peer leads, and no message is lost. Check \
+                 the network between the two nodes, and their load"
             );
         }
         for mirrored in self.groups.all_groups() {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use leveret_cluster::address_book;
+use leveret_cluster::bootstrap::MEMBER_STARTING;
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::driver::Host;
 use leveret_cluster::bootstrap::message::{Joined, Joiner};
@@ -78,7 +79,7 @@ impl Host for ClusterHost {
                     .admit(joiner)
                     .await
                     .map_err(|e| e.to_string()),
-                None => Err("the member is still starting".to_owned()),
+                None => Err(MEMBER_STARTING.to_owned()),
             }
         })
     }
@@ -95,7 +96,7 @@ impl Host for ClusterHost {
     fn fetch(&self, request: Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         let cluster = self.mirror.get().cloned();
         Box::pin(async move {
-            let cluster = cluster.ok_or("the member is still starting")?;
+            let cluster = cluster.ok_or(MEMBER_STARTING)?;
             let answer =
                 leveret_host::spawn_blocking(move || cluster.repair().answer_fetch(&request));
             answer
@@ -112,7 +113,7 @@ impl Host for ClusterHost {
     ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         let cluster = self.mirror.get().cloned();
         Box::pin(async move {
-            let cluster = cluster.ok_or("the member is still starting")?;
+            let cluster = cluster.ok_or(MEMBER_STARTING)?;
             cluster
                 .membership()
                 .answer_roster(&sender, &request)

@@ -239,9 +239,9 @@ impl Definitions {
         if were_imported && !steps(plans).all(exists) {
             tracing::warn!(
                 path = %path.display(),
-                "the definitions differ from the broker's objects, and the previous release has not \
-                 recorded which of them it imported; none is imported now. If you have changed the \
-                 file with this upgrade, run `leveret ctl import_definitions`"
+                "the definitions differ from the broker's objects; this first start after the \
+                 upgrade imports none of them, because that could undo later changes. If you have \
+                 changed the file, run `leveret ctl import_definitions`"
             );
         }
         were_imported

@@ -136,7 +136,8 @@ impl EventExchange {
         if let Err(refusal) = self.declare_log_if_due() {
             tracing::warn!(
                 reason = refusal.text,
-                "cannot create the log exchange yet; no lines are published until a retry succeeds"
+                "cannot create the log exchange yet; no lines are published to amq.rabbitmq.log \
+                 until a retry succeeds. Check that a majority of the nodes runs"
             );
         }
         let plugins = explicit_plugins(&self.base.config.node.data_dir);
@@ -147,7 +148,9 @@ impl EventExchange {
         if let Err(refusal) = self.enable_if_due() {
             tracing::warn!(
                 reason = refusal.text,
-                "cannot create the event exchange yet; no events are published until a retry succeeds"
+                "cannot create the event exchange yet; no events are published to \
+                 amq.rabbitmq.event until a retry succeeds. Check that a majority of the nodes \
+                 runs"
             );
         }
     }

@@ -78,6 +78,10 @@ impl ClusterNode {
         let parts = &self.parts;
         let _pauses = parts.leadership.resign().await;
         parts.groups.stop().await;
-        parts.rpc.peers().stop().await;
+        if parts.base.stop().has_failed() {
+            parts.rpc.peers().stop_after_failure().await;
+        } else {
+            parts.rpc.peers().stop().await;
+        }
     }
 }
