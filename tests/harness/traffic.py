@@ -94,7 +94,7 @@ def traffic(nodes: Sequence[Leveret], folder: Path) -> Iterator[Traffic]:
             goal = len(answers) + 4
             until(lambda: sending.done() or any(int(record.name) >= goal for record in records.iterdir()), f"task {goal} has run")
             assert not sending.done(), sending.exception()
-            assert set(answers) == {"SECRET"}
+            assert set(answers) == {"SECRET"}, answers
 
         await_work()
         yield Traffic(await_work, pause)

@@ -33,6 +33,17 @@ def until_shown(port, context, certificate):
         time.sleep(0.02)
 
 
+def test_certificate_whose_key_follows_before_the_next_poll_logs_no_error(tls_server, authority):
+    files, new = authority.server(), authority.server()
+    server = tls_server(files, **{"leveret.tls_reload_interval": 86_400_000}).server
+    for path, renewed in zip(files, new, strict=True):
+        replace(path, renewed.read_text())
+        # The check polls the files.
+        ctl(server, "check_certificate_expiration", "--within", "1", "--unit", "days")
+    until(lambda: "reloaded the TLS certificates" in server.log(), "the pair is loaded")
+    assert "cannot be used" not in server.log()
+
+
 @pytest.mark.parametrize("how", ["interval", "SIGHUP"])
 def test_a_new_certificate_needs_no_restart(tls_server, authority, tmp_path, how):
     """It is shown to new connections; open ones go on; half a replacement changes nothing."""

@@ -346,9 +346,12 @@ pub(super) async fn keep(
                     inner.board.set_refused(&peer, contact_ms);
                 }
                 let text = error.to_string();
-                // The exit of a peer has its own warning.
-                let has_exited = inner.board.state(entry.peer.node).0 == PeerState::Gone
-                    && matches!(error, DialError::Nobody(_));
+                // The exit of a peer has its own log line. After a planned one, its host may be off.
+                let (state, process) = inner.board.state(entry.peer.node);
+                let is_host_off = !matches!(error, DialError::Handshake(_))
+                    && inner.board.stopped_boot(entry.peer.node) == process.map(|peer| peer.boot);
+                let has_exited = state == PeerState::Gone
+                    && (is_host_off || matches!(error, DialError::Nobody(_)));
                 let may_pass = matches!(&error, DialError::Handshake(error) if may_pass(error))
                     && entry.rejection.lock().lasting_reason().is_none();
                 if has_exited || may_pass || super::NotReady::of(&error).is_some() {

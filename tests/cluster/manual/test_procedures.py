@@ -7,6 +7,7 @@ import secrets
 import shutil
 import subprocess
 from contextlib import closing, contextmanager
+from pathlib import Path
 
 import pytest
 from harness.cluster import compared, ctl, name_of, rows, wait_for_voters, wipe
@@ -176,6 +177,22 @@ def test_replace_a_node_that_has_lost_its_disk(site):
         ctl(second, "forget_cluster_node", name_of(lost))
         wipe(lost)
         await_complete(lost.start())
+
+
+def test_node_that_keeps_being_refused_is_reported(site):
+    """A wrong cookie ends a handshake as an exiting node does, but it keeps doing so."""
+    first, second, _ = site.nodes
+    cookie, start = Path(second.settings["cluster.cookie_file"]), len(first.log())
+    right = cookie.read_text()
+    second.stop()
+    cookie.write_text(secrets.token_hex(32))
+    second.start(wait=False)
+    for warning in "WARN rejected an inter-node connection", "WARN cannot reach a peer":
+        until(lambda warning=warning: warning in first.log()[start:], warning)
+    second.kill()
+    cookie.write_text(right)
+    await_complete(second.start())
+    site.await_work()
 
 
 def test_back_up_and_restore(site, tmp_path):

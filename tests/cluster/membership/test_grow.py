@@ -206,6 +206,7 @@ def test_transient_messages_survive_only_the_restarts_of_a_growth(trio):
     # The first attempt leaves the inter-node port closed.
     trio.cookie.chmod(0o644)
     one.start()
+    until(lambda: "cannot open the inter-node port" in one.log(), "the cookie is refused")
     trio.cookie.chmod(0o600)
     one.restart()
     with connect(one) as connection:
@@ -220,6 +221,26 @@ def test_transient_messages_survive_only_the_restarts_of_a_growth(trio):
     with connect(two) as connection:
         taken = {queue: b"".join(body for body, _, _ in drain(connection.channel(), queue)) for queue in ("durable", "transient")}
     assert taken == {"durable": b"123456", "transient": b"3456"}
+
+
+def test_empty_non_durable_queues_keep_their_bindings_and_make_no_node_a_used_one(trio):
+    one, two, three = trio.nodes
+    start(one, two)
+    fill(one, "q")
+    for node in one, two:
+        with connect(node) as connection:
+            channel = connection.channel()
+            channel.queue_declare("calls")
+            channel.queue_bind("calls", "amq.fanout")
+    restart_with_list(trio, two, three, one)
+    for node in trio.nodes:
+        node.wait_serving()
+    with connect(one) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.basic_publish("amq.fanout", "", b"call", mandatory=True)
+        assert channel.basic_get("calls", auto_ack=True)[2] == b"call"
+    wait_for_voters(one, 3)
 
 
 def test_node_starts_after_a_crash_with_the_transient_messages_that_it_had_kept(trio):

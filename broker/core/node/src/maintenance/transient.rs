@@ -14,6 +14,7 @@ use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
 use leveret_config::Config;
 use leveret_queue::Machine;
 use leveret_storage::checkpoint::{self, Covers};
+use leveret_topology::Topology;
 use litemap::LiteMap;
 
 use crate::base::data_dir::replaced_file;
@@ -34,8 +35,8 @@ pub(super) fn save(base: &Base, queues: &Queues) -> Result<(), Box<dyn Error>> {
         .iter()
         .map(|group| group.lock_machine().unjournaled_bytes());
     let bytes: u64 = sizes.sum();
-    // Empty non-durable queues are not worth a file, and must not make a new node count as used.
     if bytes == 0
+        && !keeps_empty_queues(&base.topology())
         && !groups
             .iter()
             .any(|group| has_kept_messages(&group.lock_machine()))
@@ -69,6 +70,16 @@ pub(super) fn save(base: &Base, queues: &Queues) -> Result<(), Box<dyn Error>> {
     journal.wait_durable(covers.location)?;
     let (disk, dir) = base.store().checkpoint_dir();
     Ok(checkpoint::write(disk, dir, NAME, &covers, &data)?)
+}
+
+/// Whether the non-durable queues are saved even without messages, so that a publisher that
+/// reconnects before their consumers loses nothing. They must not make a new node count as used.
+fn keeps_empty_queues(topology: &Topology) -> bool {
+    let is_used = topology.queues().any(|queue| queue.durable)
+        || topology.users().nth(1).is_some()
+        || topology.vhosts().nth(1).is_some();
+    let mut shared = topology.queues().filter(|queue| !queue.is_exclusive());
+    is_used && shared.any(|queue| !queue.durable)
 }
 
 /// Whether a non-durable queue has messages. Those that an earlier start has kept are journaled.
