@@ -5,6 +5,7 @@ import re
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import cast
 
 from harness.cluster import ctl
 from harness.management import DEADLINE_S, Managed
@@ -52,7 +53,8 @@ def assert_quiet(nodes: Iterable[Managed]) -> None:
     """Waits until all nodes are quiet. Waiting hides no counter, and no finding that the longest window remembers."""
     nodes, deadline = list(nodes), time.monotonic() + DEADLINE_S
     for node in nodes:
-        while noise := [*findings(node.server, 600), *findings(node.server, 10), *alerts(node, len(nodes) > 1)]:
+        server = cast("Leveret", node.server)
+        while noise := [*findings(server, 600), *findings(server, 10), *alerts(node, len(nodes) > 1)]:
             assert time.monotonic() < deadline, noise
             time.sleep(0.5)
 
