@@ -141,6 +141,8 @@ features! {
         MergedRestores = 10,
         /// A new queue avoids the groups whose majority is on drained nodes.
         UndrainedPlacement = 10,
+        /// The metadata leader chooses the targets of all moving queues before any of them moves.
+        DirectedMoves = 10,
         /// One command creates a virtual host and its default limits.
         VhostWithLimits = 10,
         /// A change may depend on the value that its proposer has seen.

@@ -227,7 +227,10 @@ impl Command {
                     | Command::FormGroup(_)
                     | Command::MakeQueueDurable { .. }
                     | Command::ChangeMoves(
-                        MoveChange::Start { .. } | MoveChange::Widen(_) | MoveChange::Choose(..)
+                        MoveChange::Start { .. }
+                            | MoveChange::Direct { .. }
+                            | MoveChange::Widen(_)
+                            | MoveChange::Choose(..)
                     )
             )
     }
