@@ -13,6 +13,10 @@ const REPORTED_US: u64 = 1800 * SECOND;
 pub enum Gap {
     /// A node gave no answer.
     Unreachable(String),
+    /// A node did not run for a while, as it has noticed itself.
+    Paused(String),
+    /// A node could not reach a majority, as it has noticed itself.
+    CutOff(String),
     /// A node has restarted.
     Restarted(String),
     /// A node dropped sightings before this node fetched them.
@@ -35,6 +39,15 @@ impl fmt::Display for Gap {
             Gap::Unreachable(node) => write!(
                 f,
                 "Node {node} did not answer, so calls that passed it may be missing."
+            ),
+            Gap::Paused(node) => write!(
+                f,
+                "Node {node} was paused or overloaded, so calls that passed it may be missing."
+            ),
+            Gap::CutOff(node) => write!(
+                f,
+                "Half or more of the nodes were out of reach for node {node}, so calls may be \
+                 missing."
             ),
             Gap::Restarted(node) => {
                 write!(f, "Node {node} has restarted, and lost its earlier calls.")

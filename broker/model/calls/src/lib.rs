@@ -15,6 +15,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod call;
+mod conventions;
 mod durations;
 mod feed;
 mod fuzzing;
@@ -29,6 +30,7 @@ mod troubles;
 mod view;
 
 pub use call::{CallReport, Outcome};
+pub use conventions::{is_celery_control, is_oslo_fanout, is_routine_missing_exchange};
 pub use durations::{Buckets, Quantiles};
 pub use feed::{Cursor, Feed};
 pub use fuzzing::fuzz_message;

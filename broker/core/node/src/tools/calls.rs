@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_calls::{
-    Cursor, Feed, Gap, Metrics, NodeReport, NodeTroubles, ServiceTrouble, Summary,
+    Cursor, Feed, Gap, Metrics, NodeReport, NodeTroubles, ServiceTrouble, Summary, View,
 };
 use leveret_topology::{Name, NodeInfo};
 use litemap::LiteMap;
+use parking_lot::MutexGuard;
 use serde::de::DeserializeOwned;
 use serde_json::to_vec;
 
@@ -171,8 +172,8 @@ impl Calls {
             let mut feeds: BTreeMap<Name, Feed> = feeds.unwrap_or_default();
             for (vhost, view) in views {
                 match feeds.remove(vhost) {
-                    Some(feed) => view.lock().follow(&peer.name, feed, asked_us, now_us),
-                    None => view.lock().miss(&peer.name, !peer.up, now_us),
+                    Some(feed) => self.step(view).follow(&peer.name, feed, asked_us, now_us),
+                    None => self.step(view).miss(&peer.name, !peer.up, now_us),
                 }
             }
         }
@@ -180,8 +181,16 @@ impl Calls {
         let has_alarm = self.base.alarms().reason().is_some();
         for (vhost, view) in views {
             let is_blocked = has_alarm || self.base.blocker.vhosts.get(vhost).is_some();
-            view.lock().tick(&names, is_blocked, self.now_us());
+            self.step(view).tick(&names, is_blocked, self.now_us());
         }
+    }
+
+    /// Locks a view for its next step, and tells it whether this node is in trouble itself.
+    fn step<'a>(&self, view: &'a SharedView) -> MutexGuard<'a, View> {
+        let has_majority = (self.mode).is_standalone_or(|member| member.detector.has_majority());
+        let mut view = view.lock();
+        view.note_own_state(self.base.name(), has_majority, self.now_us());
+        view
     }
 
     fn poll(&self, peer: u64, query: CallQuery) -> Option<bytes::Bytes> {

@@ -7,7 +7,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use self::peers::Peer;
+use self::peers::{OwnState, Peer};
 use crate::call::{Call, Reply, Verdict};
 use crate::feed::{Backlog, Event, Sighting};
 use crate::gaps::{Gap, Gaps};
@@ -45,6 +45,7 @@ pub struct View {
     /// `None` on a standalone node.
     backlog: Option<Backlog>,
     peers: BTreeMap<String, Peer>,
+    own: OwnState,
 }
 
 /// Appends to a bounded list, and returns the item that had to leave it.
@@ -72,6 +73,7 @@ impl View {
             is_blocked: false,
             backlog: is_clustered.then(|| Backlog::new(now_us)),
             peers: BTreeMap::new(),
+            own: OwnState::default(),
         }
     }
 

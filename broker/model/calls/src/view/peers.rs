@@ -10,6 +10,32 @@ const PEER_TIMEOUT_US: u64 = 5 * SECOND;
 /// The time that the clients of a failed node get to reconnect.
 const RECONNECT_US: u64 = 5 * SECOND;
 
+/// A longer time without a step of the view means that this node did not run. A poll takes 2 s at
+/// most.
+const PAUSE_US: u64 = 3 * SECOND;
+
+/// Whether this node is itself the reason for the sightings that it misses.
+#[derive(Default)]
+pub(super) struct OwnState {
+    /// When the view last made a step.
+    active_us: Option<u64>,
+    /// This node's own trouble, and the time until which that explains a peer's silence.
+    trouble: Option<(Gap, u64)>,
+}
+
+impl OwnState {
+    fn trouble(&self, now_us: u64) -> Option<Gap> {
+        let (gap, until_us) = self.trouble.as_ref()?;
+        (now_us < *until_us).then(|| gap.clone())
+    }
+
+    /// The reason why this node has had no answer from `peer`.
+    fn silence_of(&self, peer: &str, now_us: u64) -> Gap {
+        let own = self.trouble(now_us);
+        own.unwrap_or_else(|| Gap::Unreachable(peer.to_owned()))
+    }
+}
+
 /// This node's knowledge of a peer's sightings.
 pub(super) struct Peer {
     /// The next sighting. `None` before the first answer.
@@ -36,6 +62,29 @@ impl Peer {
 }
 
 impl View {
+    /// Records that this node, `name`, runs. Call this before each `follow`, `miss` and `tick`.
+    ///
+    /// To a node that was paused or cut off, all peers seem silent. It then reports itself, until
+    /// the peers have had their whole timeout to answer.
+    pub fn note_own_state(&mut self, name: &str, has_majority: bool, now_us: u64) {
+        let active_us = self.own.active_us.unwrap_or(now_us);
+        self.own.active_us = Some(active_us.max(now_us));
+        let paused_us = now_us.saturating_sub(active_us);
+        let gap = if paused_us >= PAUSE_US {
+            Gap::Paused(name.to_owned())
+        } else if !has_majority {
+            let known = self.own.trouble(now_us);
+            known.unwrap_or_else(|| Gap::CutOff(name.to_owned()))
+        } else {
+            return;
+        };
+        // The pause has also kept the services from their requests.
+        if paused_us >= PEER_TIMEOUT_US {
+            self.gaps.doubt(gap.clone(), now_us + RECONNECT_US);
+        }
+        self.own.trouble = Some((gap, now_us + PEER_TIMEOUT_US));
+    }
+
     /// The position from which this node needs a peer's sightings.
     pub fn cursor(&self, peer: &str) -> Cursor {
         self.peers
@@ -81,7 +130,15 @@ impl View {
             }
         }
         if feed.first.number > next {
-            self.gaps.doubt(Gap::Overrun(name.to_owned()), now_us);
+            // Sightings also expire while nobody fetches them.
+            let gap = if peer.is_down {
+                Gap::Unreachable(name.to_owned())
+            } else if now_us >= peer.asked_us + PEER_TIMEOUT_US {
+                self.own.silence_of(name, now_us)
+            } else {
+                Gap::Overrun(name.to_owned())
+            };
+            self.gaps.doubt(gap, now_us);
         }
         if feed.is_blocked {
             self.gaps.doubt(Gap::Blocked, now_us);
@@ -111,9 +168,12 @@ impl View {
         if is_down && peer.is_down {
             // The timeout starts when the peer is back.
             peer.asked_us = now_us;
-        } else if is_down || now_us >= peer.asked_us + PEER_TIMEOUT_US {
+        } else if is_down {
             self.gaps
                 .doubt(Gap::Unreachable(name.to_owned()), now_us + RECONNECT_US);
+        } else if now_us >= peer.asked_us + PEER_TIMEOUT_US {
+            let gap = self.own.silence_of(name, now_us);
+            self.gaps.doubt(gap, now_us + RECONNECT_US);
         } else {
             return;
         }

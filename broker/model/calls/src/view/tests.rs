@@ -20,6 +20,8 @@ struct Cluster {
     now_us: u64,
     /// Whether node 2 is marked down, while it does not answer.
     outage: Option<bool>,
+    /// Node 0 reaches no peer.
+    is_cut_off: bool,
 }
 
 fn client(node: usize) -> Arc<Client> {
@@ -48,6 +50,7 @@ impl Cluster {
             views,
             now_us: 0,
             outage: None,
+            is_cut_off: false,
         };
         cluster.pass(1);
         cluster
@@ -91,11 +94,13 @@ impl Cluster {
     fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now_us += SECOND;
+            self.views[0].note_own_state(NAMES[0], !self.is_cut_off, self.now_us);
             for node in [1, 2] {
                 let feed =
                     self.views[node].feed(self.views[0].cursor(NAMES[node]), self.clock(node));
                 let feed = serde_json::from_str(&serde_json::to_string(&feed).unwrap()).unwrap();
-                match self.outage.filter(|_| node == 2) {
+                let outage = self.outage.filter(|_| node == 2);
+                match outage.or(self.is_cut_off.then_some(false)) {
                     Some(is_down) => self.views[0].miss(NAMES[node], is_down, self.now_us),
                     None => self.views[0].follow(NAMES[node], feed, self.now_us, self.now_us),
                 }
@@ -293,6 +298,55 @@ fn verdict_waits_for_a_slow_peer() {
     cluster.pass(1);
     assert_eq!(cluster.counts(), [1, 1, 0, 0]);
     assert!(!cluster.summary(None).incomplete);
+}
+
+#[test]
+fn gap_names_only_the_node_that_was_absent() {
+    type Absence = fn(&mut Cluster);
+    let absences: [(Absence, &str); 4] = [
+        (
+            |cluster| {
+                cluster.now_us += 14 * SECOND;
+                // Its peers have closed their connections meanwhile.
+                cluster.outage = Some(false);
+                cluster.pass(2);
+            },
+            "Node a was paused",
+        ),
+        (
+            |cluster| {
+                cluster.is_cut_off = true;
+                cluster.pass(14);
+            },
+            "out of reach for node a",
+        ),
+        (
+            |cluster| {
+                cluster.outage = Some(false);
+                cluster.pass(14);
+            },
+            "Node c did not answer",
+        ),
+        (
+            |cluster| {
+                cluster.outage = Some(true);
+                cluster.pass(14);
+            },
+            "Node c did not answer",
+        ),
+    ];
+    for (absence, expected) in absences {
+        let mut cluster = Cluster::new();
+        cluster.publish(2, "replies", &reply("expires"));
+        absence(&mut cluster);
+        let now_us = cluster.clock(2);
+        cluster.publish(2, "replies", &reply("expires too"));
+        cluster.views[2].tick(&[], false, now_us + 11 * SECOND);
+        (cluster.outage, cluster.is_cut_off) = (None, false);
+        cluster.pass(2);
+        let gaps = Vec::from_iter(cluster.summary(None).gaps);
+        assert!(gaps.len() == 1 && gaps[0].contains(expected), "{gaps:?}");
+    }
 }
 
 #[test]
