@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 
 use leveret_doctor::facts::{Channel, Connection, Facts, Publishing, Scope, Unroutable};
+use leveret_doctor::service::Service;
 use leveret_management::Reach;
 use leveret_node::Node;
-use leveret_stats::{
-    ChannelReport, Channels, ConnectionReport, Counted, ExchangeReport, Exchanges, Flow, Numbers,
-    Window,
-};
+use leveret_stats::{ChannelReport, Channels, ConnectionReport, Counted, Flow, Numbers, Window};
 
 use crate::status::queries;
+
+/// A channel's counters of dropped and returned messages.
+const UNROUTABLE: [&str; 2] = ["drop_unroutable", "return_unroutable"];
 
 /// Connections by node and name. Two nodes can have the same name behind a proxy.
 type Clients = BTreeMap<(String, String), Connection>;
 
-/// Fills in the connections, the unroutable publishes and the limits. Needs [`Facts::services`].
+/// Fills in the connections, the pollers, the unroutable publishes and the limits. Needs
+/// [`Facts::services`].
 pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
     let window = Window::at(node.now_ms().saturating_sub(facts.window_s * 1000));
     facts.unroutable = unroutable(node, scope, window);
@@ -27,12 +29,15 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
         for channel in &channels {
             add_unroutable(&mut clients, channel);
         }
-        let exchanges = queries::exchanges(node, Reach::Everywhere, Exchanges::All, Some(window));
-        for sum in &facts.unroutable {
-            let is_broadcast = drops_only_broadcasts(sum, &exchanges, &channels);
-            let by_vhost = &mut facts.drops_only_broadcasts;
-            by_vhost.insert(sum.vhost.clone(), is_broadcast);
+        for sum in &mut facts.unroutable {
+            add_exchanges(sum, &facts.services, &channels);
         }
+    }
+    for queue in &mut facts.queues {
+        let services = facts.services.values();
+        queue.pollers = services
+            .filter_map(|service| service.pollers.get(&queue.id))
+            .sum();
     }
     let sessions = facts.sessions();
     for client in clients.values_mut() {
@@ -103,6 +108,7 @@ fn unroutable(node: &Node, scope: &Scope, window: Window) -> Vec<Unroutable> {
         vhost,
         dropped,
         returned,
+        exchanges: BTreeMap::new(),
     };
     sums.into_iter().map(one).collect()
 }
@@ -112,43 +118,33 @@ fn recent(counted: &Counted) -> u64 {
     increase(counted).unwrap_or(counted.count)
 }
 
-/// Whether all drops of a virtual host were at OpenStack's fanout exchanges.
-///
-/// A channel counts its drops exactly, but takes the count with it when its service restarts. The
-/// counters of the exchanges remain, and show at least how many messages they did not route.
-fn drops_only_broadcasts(
-    sum: &Unroutable,
-    exchanges: &[ExchangeReport],
+/// Names the exchanges of a virtual host's unroutable messages. The channels add the messages that
+/// came after the nodes' answers, and those of a node that has not named its exchanges.
+fn add_exchanges(
+    sum: &mut Unroutable,
+    services: &BTreeMap<String, Service>,
     channels: &[ChannelReport],
-) -> bool {
-    let is_fanout = |name: &str| name.ends_with("_fanout");
-    let (mut has_casts, mut unrouted) = (false, 0);
-    for exchange in exchanges
-        .iter()
-        .filter(|exchange| exchange.vhost == sum.vhost)
-    {
-        if is_fanout(&exchange.name) {
-            has_casts |= recent(&exchange.incoming) > 0;
-        } else {
-            unrouted += recent(&exchange.incoming).saturating_sub(recent(&exchange.outgoing));
+) {
+    for (vhost, exchange, counts) in services.values().flat_map(|service| &service.unroutable) {
+        if *vhost == sum.vhost {
+            let [dropped, returned] = sum.exchanges.entry(exchange.clone()).or_default();
+            *dropped += counts[0];
+            *returned += counts[1];
         }
     }
     let channels = channels.iter().filter(|channel| channel.vhost == sum.vhost);
     for (exchange, numbers) in channels.flat_map(|channel| &channel.publishes) {
-        if counter(numbers, "drop_unroutable").is_some_and(|drops| recent(drops) > 0) {
-            if !is_fanout(exchange) {
-                return false;
-            }
-            has_casts = true;
+        let counts = UNROUTABLE.map(|name| counter(numbers, name).map_or(0, recent));
+        if counts != [0, 0] {
+            sum.exchanges.entry(exchange.clone()).or_insert(counts);
         }
     }
-    has_casts && unrouted <= sum.returned
 }
 
 /// Adds the exchanges at which a channel's publishes were unroutable within the window.
 fn add_unroutable(clients: &mut Clients, channel: &ChannelReport) {
     for (exchange, numbers) in &channel.publishes {
-        let counters = ["drop_unroutable", "return_unroutable"].map(|name| counter(numbers, name));
+        let counters = UNROUTABLE.map(|name| counter(numbers, name));
         let count: u64 = counters.iter().flatten().map(|c| c.count).sum();
         if counters.iter().flatten().any(|counted| recent(counted) > 0)
             && let Some(client) = client_of(clients, channel)

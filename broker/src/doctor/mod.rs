@@ -290,6 +290,9 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             ready_bytes: report.map_or(0, |now| now.ready_bytes),
             unacked_bytes: report.map_or(0, |now| now.unacked_bytes),
             consumers,
+            // `clients::gather` counts them.
+            pollers: 0,
+            was_polled: report.is_some_and(|now| service::has_polls(&now.stats)),
         }
     };
     infos.iter().map(one).collect()

@@ -7,13 +7,15 @@ use leveret_doctor::service::{Refusal, Service, Session, Step};
 use leveret_node::outbox::ChannelReport;
 use leveret_node::session::{Holds, RefusedStep};
 use leveret_node::{ConnectionInfo, Node};
-use leveret_stats::Window;
+use leveret_stats::{MessageStats, Window};
 
 use super::clients::{counter, increase};
 use crate::listeners::{admission, optional};
 
 /// Limit on the sessions in an answer.
 const SESSIONS_MAX: usize = 5_000;
+/// Limit on the exchanges with unroutable messages in an answer.
+const EXCHANGES_MAX: usize = 1_000;
 
 /// This node's facts over the last `window_s` seconds.
 pub(crate) fn own(node: &Node, window_s: u64) -> Service {
@@ -21,6 +23,7 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Service {
     let mut service = Service {
         barriers: barriers.map(|barrier| barrier.1).collect(),
         refusals: refusals(node, window_s.saturating_mul(1000)),
+        unroutable: unroutable(node, window_s),
         open_websockets: open_websockets(node),
         rejected_peers: node.admin().peers().rejections(),
         written_bytes_per_s: super::probe::written_bytes_per_s(node, window_s),
@@ -39,6 +42,12 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Service {
         .filter_map(|queue| queue.exclusive_owner)
         .collect();
     for (info, channels, holds) in node.sessions().survey() {
+        for queue in polled_queues(&channels)
+            .into_iter()
+            .filter(|_| !info.for_http)
+        {
+            *service.pollers.entry(queue).or_default() += 1;
+        }
         let mut session = session(node, (&info, &channels, &holds), window_s);
         session.closing_discards |= owners.contains(&info.id);
         if session.is_notable() {
@@ -48,6 +57,26 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Service {
     service.is_truncated = service.sessions.len() > SESSIONS_MAX;
     service.sessions.truncate(SESSIONS_MAX);
     service
+}
+
+/// Whether a queue's or a channel's counters show a basic.get.
+pub(super) fn has_polls(stats: &MessageStats) -> bool {
+    stats.get + stats.get_no_ack + stats.get_empty > 0
+}
+
+/// The queues that a connection's open channels have polled.
+fn polled_queues(channels: &[ChannelReport]) -> BTreeSet<u64> {
+    let flows = channels.iter().flat_map(|channel| channel.flow.queues());
+    let polled = flows.filter(|flow| has_polls(&flow.tally.stats()));
+    polled.map(|flow| flow.queue.id.0).collect()
+}
+
+fn unroutable(node: &Node, window_s: u64) -> Vec<(String, String, [u64; 2])> {
+    // The totals of the virtual hosts are read at a whole second too.
+    let since_ms = (node.now_ms() / 1000).saturating_sub(window_s) * 1000;
+    let mut all = node.exchange_flows().unroutable_since(since_ms);
+    all.truncate(EXCHANGES_MAX);
+    all
 }
 
 /// The WebSocket listeners that admit every origin, if `guest` need not be local and needs no

@@ -295,7 +295,7 @@ fn adopt(cause: &mut Finding, mut effect: Finding, is_victim: bool) {
     cause.calls += effect.calls;
     if is_victim {
         effect = effect.fix(
-            "Fix the cause. This party needs no action of its own.",
+            "This is only an effect. Fix the finding that it is listed under.",
             None,
         );
         effect.last_resort = None;

@@ -80,32 +80,35 @@ impl Deployment {
         let short = labels.first().filter(|_| is_named).and_then(|it| word(it));
         match &self.launcher {
             Launcher::Unknown => (
-                "Start it with the command line that it had. This shows when it is back.",
+                "Start it with the same command line as before. This command shows when it is back.",
                 ctl("cluster_status", None, &[]),
             ),
             Launcher::RabbitmqServer => (
-                "Run this on its host, as its user and with its variables.",
+                "To start it, run this on its host, with the user and the environment variables \
+                 that it had before.",
                 Some("rabbitmq-server -detached".to_owned()),
             ),
             Launcher::Systemd { unit, is_of_user } => {
                 let manager = if *is_of_user { " --user" } else { "" };
                 let command = word(unit).map(|unit| format!("systemctl{manager} start {unit}"));
-                ("Run this on its host.", command)
+                ("To start it, run this on its host.", command)
             }
             Launcher::Container { engine, name } => match (name.as_deref().and_then(word), short) {
                 (Some(name), _) => (
-                    "Run this on its host.",
+                    "To start it, run this on its host.",
                     Some(format!("{engine} start {name}")),
                 ),
                 (None, Some(name)) => (
-                    "Run this on its container's host, unless the container's name differs from \
-                     its host name.",
+                    "To start it, run this on the machine that has its container. The command \
+                     assumes that the container is named after the node's host. Otherwise put in \
+                     the container's name.",
                     Some(format!(
                         "{engine} start {name} || {engine} compose start {name}"
                     )),
                 ),
                 (None, None) => (
-                    "Start its container. Run this on the container's host to find the name.",
+                    "Start its container. To find the container's name, run this on the machine \
+                     that has it.",
                     Some(format!("{engine} ps --all")),
                 ),
             },
@@ -119,7 +122,7 @@ impl Deployment {
                     None => "kubectl get pods --output=wide".to_owned(),
                 };
                 (
-                    "Kubernetes restarts its pod. If that takes long, this shows why.",
+                    "Kubernetes restarts its pod. If that takes long, this command shows why.",
                     Some(command),
                 )
             }
@@ -128,7 +131,7 @@ impl Deployment {
                 let program = self.program();
                 let restart =
                     |(dir, node)| format!("{program} local-cluster restart --dir={dir} {node}");
-                ("Run this.", words.map(restart))
+                ("To start it, run this.", words.map(restart))
             }
         }
     }

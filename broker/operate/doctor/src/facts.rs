@@ -115,8 +115,6 @@ pub struct Facts {
     pub troubled_services: Vec<(Name, ServiceTrouble)>,
     /// For how long each absent node has been seen to be absent. This can be 5 s too short.
     pub absent_ms: BTreeMap<String, u64>,
-    /// By virtual host: whether only OpenStack's fanout exchanges dropped messages in the window.
-    pub drops_only_broadcasts: BTreeMap<String, bool>,
     /// The misspelled arguments of queues and exchanges.
     pub unknown_arguments: Vec<UnknownArgument>,
     /// The queues that have any symptom.
@@ -341,6 +339,17 @@ pub struct Queue {
     pub unacked_bytes: u64,
     /// Consumers.
     pub consumers: u32,
+    /// Open connections that have polled the queue with basic.get.
+    pub pollers: u32,
+    /// Whether any client has polled the queue since it got its leader.
+    pub was_polled: bool,
+}
+
+impl Queue {
+    /// The consumers and the connections that poll.
+    pub(crate) fn readers(&self) -> u32 {
+        self.consumers.saturating_add(self.pollers)
+    }
 }
 
 /// A queue's length and counters at one time. The counters may restart when the leader changes.
@@ -424,6 +433,8 @@ pub struct Unroutable {
     pub dropped: u64,
     /// Mandatory messages, which were returned to their publishers.
     pub returned: u64,
+    /// The dropped and the returned messages of each exchange, as far as the exchange is known.
+    pub exchanges: BTreeMap<String, [u64; 2]>,
 }
 
 /// Messages that cannot move on.

@@ -52,11 +52,8 @@ impl Cloud {
             vhost: "/".to_owned(),
             dropped: 500,
             returned: 3,
+            exchanges: [("scheduler_fanout".to_owned(), [500, 3])].into(),
         });
-        cloud
-            .facts
-            .drops_only_broadcasts
-            .insert("/".to_owned(), true);
         cloud.refuse(
             Step::Request(404),
             "NOT_FOUND - no exchange 'reply_0' in vhost '/'",

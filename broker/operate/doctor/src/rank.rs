@@ -97,7 +97,7 @@ fn group(rest: &[Finding]) -> Option<Finding> {
     } else {
         (
             some_of(subjects),
-            "Fix the findings above, and run the command again to see the next ones.",
+            "Fix the findings above, and run doctor again to see the next ones.",
         )
     };
     let more = format!("{} more", rest.len());

@@ -20,6 +20,11 @@ pub struct Service {
     pub sessions: Vec<Session>,
     /// Whether it has more of them.
     pub is_truncated: bool,
+    /// By queue id: its open connections that have polled the queue with basic.get.
+    pub pollers: BTreeMap<u64, u32>,
+    /// The virtual host and the name of the exchanges at which messages were unroutable within the
+    /// window, with the numbers of the dropped and the returned ones.
+    pub unroutable: Vec<(String, String, [u64; 2])>,
     /// The running peers with which its handshakes fail, and the reason.
     pub rejected_peers: BTreeMap<String, String>,
     /// The id of its process.

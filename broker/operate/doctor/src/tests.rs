@@ -427,6 +427,7 @@ fn unroutable_publishes_name_client_and_exchange() {
                     vhost: "/".to_owned(),
                     dropped,
                     returned: 2,
+                    exchanges: [("nova".to_owned(), [dropped, 2])].into(),
                 }];
                 facts.connections[0].unroutable = vec![("nova".to_owned(), 9)];
             },
@@ -434,19 +435,64 @@ fn unroutable_publishes_name_client_and_exchange() {
     }
 }
 
+/// Each of the exchanges has dropped two messages of clients that have left.
+fn drop_at(exchanges: &[&str]) -> impl Fn(&mut Facts) {
+    |facts| {
+        let counts = exchanges.iter().map(|name| ((*name).to_owned(), [2, 0]));
+        facts.unroutable = vec![Unroutable {
+            vhost: "/".to_owned(),
+            dropped: 2 * exchanges.len() as u64,
+            returned: 0,
+            exchanges: counts.collect(),
+        }];
+    }
+}
+
 #[test]
 fn openstack_broadcast_without_listeners_is_a_notice() {
     for (severity, other) in [(Notice, "scheduler_fanout"), (Warning, "nova")] {
-        one(Kind::Unroutable, severity, &["4 dropped"], |facts| {
-            facts.unroutable = vec![Unroutable {
-                vhost: "/".to_owned(),
-                dropped: 4,
-                returned: 0,
-            }];
-            let exchanges = ["neutron-vo-Port-1.9_fanout", other];
-            facts.connections[0].unroutable = exchanges.map(|name| (name.to_owned(), 2)).into();
-        });
+        let parts = ["4 dropped", &format!("2 to exchange '{other}'")];
+        let exchanges = ["neutron-vo-Port-1.9_fanout", other];
+        one(Kind::Unroutable, severity, &parts, drop_at(&exchanges));
     }
+}
+
+#[test]
+fn celery_control_traffic_is_no_finding_and_hides_none() {
+    none(drop_at(&[
+        "celery.pidbox",
+        "reply.celery.pidbox",
+        "celeryev",
+    ]));
+    none(|facts| facts.queues = vec![abandoned("1f.reply.celery.pidbox", [1; 3])]);
+    let parts = [": 2 dropped", "2 to the default exchange."];
+    one(
+        Kind::Unroutable,
+        Warning,
+        &parts,
+        drop_at(&["celery.pidbox", ""]),
+    );
+}
+
+#[test]
+fn queue_of_polling_workers_is_never_purged() {
+    let polled = |pollers, ready| Queue {
+        pollers,
+        was_polled: true,
+        ..abandoned("q", ready)
+    };
+    for (pollers, kind, severity) in [
+        (1, Kind::QueueStalled, Notice),
+        (0, Kind::NoConsumer, Warning),
+    ] {
+        let found = findings(|facts| facts.queues = vec![polled(pollers, [7; 3])]);
+        assert_eq!((found[0].kind, found[0].severity), (kind, severity));
+        assert!(found.len() == 1 && found[0].last_resort.is_none());
+        none(|facts| facts.queues = vec![polled(pollers, [0, 0, 7])]);
+    }
+    let mut busy = abandoned("q", [7; 3]);
+    each(&mut busy, |sample, _| sample.unacked = 1);
+    none(|facts| facts.queues = vec![busy]);
 }
 
 #[test]
@@ -714,7 +760,7 @@ fn tenant_sees_nothing_of_other_vhosts_or_of_nodes() {
     facts.unroutable = vec![Unroutable {
         vhost: "/".to_owned(),
         dropped: 1,
-        returned: 0,
+        ..Unroutable::default()
     }];
     facts.nodes[0].memory.alarm = true;
     facts.nodes[1].probe = None;

@@ -27,8 +27,9 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         let mut finding = Finding::new(Kind::AccessChanges, Notice, subject, predicate)
             .because(change.effect.replace(|sign| !is_printable(sign), "?"))
             .fix(
-                "Check that its clients still work, and change its patterns or tags if not. This \
-                 finding ends with the finalize. This lists the patterns.",
+                "Check that the clients concerned still work. If they do not, change the patterns \
+                 or the user's tags. This finding ends when you run finalize_upgrade. This command \
+                 lists the patterns.",
                 ctl(listing, Some(("vhost", &change.vhost)), &[]),
             );
         finding.vhost = Some(change.vhost.to_string());

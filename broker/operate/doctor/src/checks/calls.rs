@@ -85,7 +85,7 @@ enum State {
 
 impl State {
     fn of(trouble: &ServiceTrouble, queue: Option<&Queue>) -> State {
-        let consumers = queue.map_or(0, |queue| queue.consumers);
+        let consumers = queue.map_or(0, Queue::readers);
         let ready = queue.and_then(|queue| queue.now).map_or(0, |now| now.ready);
         let ignored = trouble.unanswered - trouble.late_replies;
         let missed = trouble.unread + trouble.unrouted;
@@ -138,16 +138,20 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
     let (predicate, advice) = match state {
         State::Unrouted => (
             "cannot be reached, because its calls reach no queue",
-            "Check the name, and that the service has started in this virtual host.",
+            "Check the callers' routing key, and that the service has started in this virtual host.",
         ),
         State::Absent => (
             "has no consumer, and calls to it time out",
             "Start the service.",
         ),
-        State::Waiting => (&*waits, "Find out why these services wait for each other."),
+        State::Waiting => (
+            &*waits,
+            "Check the service that it waits for. If that one waits for this one in turn, they \
+             block each other.",
+        ),
         State::Disconnected => (
             "took calls, and disconnected without an answer",
-            "Unless it was stopped on purpose, read in its log why it ended.",
+            "If it was not stopped on purpose, find the reason in the service's log.",
         ),
         State::Hung => (
             "takes calls and does not answer",
@@ -155,7 +159,7 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
         ),
         State::Slow if trouble.late_replies > 0 => (
             "answers calls after their timeout",
-            "Give the service more workers, or its callers a longer timeout.",
+            "Give the service more workers, or give its callers a longer timeout.",
         ),
         State::Slow => (
             "keeps its callers waiting",
@@ -163,7 +167,7 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
         ),
         State::Backlogged => (
             "does not take calls before their timeout",
-            "Give the service more workers, or its callers a longer timeout.",
+            "Give the service more workers, or give its callers a longer timeout.",
         ),
         State::Failing => (
             "answers calls with errors",
@@ -249,7 +253,7 @@ fn add_calls(finding: &mut Finding, trouble: &ServiceTrouble, state: State, wind
     if let Some(latest) = trouble.consumers.first() {
         let name = (!latest.name.is_empty()).then(|| format!(", named {}", quoted(&latest.name)));
         finding.evidence.push(format!(
-            "The latest went to connection {} of user {}{}.",
+            "The latest call went to connection {} of user {}{}.",
             quoted(&latest.connection),
             quoted(&latest.user),
             name.unwrap_or_default()

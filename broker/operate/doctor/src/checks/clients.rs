@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use leveret_calls::{is_celery_control, is_oslo_fanout};
+
 use super::nodes::{about, can_store};
 use super::resources::{low_on_disk, low_on_memory};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
@@ -54,7 +56,7 @@ fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         let finding = Finding::new(kind, Serious, subject.to_owned(), "are blocked")
             .because(format!("A node is low on {resource}."))
             .because(waiting)
-            .fix("Tell the broker's operator.", ctl("alarms", None, &[]));
+            .fix("Tell the broker's operator. Consumers keep working, and consuming frees the resource.", ctl("alarms", None, &[]));
         return findings.push(finding);
     }
     for node in &facts.nodes {
@@ -84,10 +86,13 @@ fn why_uncontained(facts: &Facts, node: &Node) -> Option<String> {
     }
     let healthy = facts.nodes.iter().filter(|node| can_store(node)).count();
     Some(if healthy * 2 <= members {
-        format!("Nodes that run without an alarm: {healthy} of {members}, which is no majority.")
+        format!(
+            "Nodes that run without an alarm: {healthy} of {members}, which is no majority. They \
+             cannot store messages without this node."
+        )
     } else {
-        "The other nodes cannot go on without it: cluster.alarm_scope is cluster, or \
-         publishers have overrun the queues that need this node."
+        "The alarm blocks the publishers of the other nodes too. Either cluster.alarm_scope is set \
+         to cluster, or publishers kept filling queues that cannot do without this node."
             .to_owned()
     })
 }
@@ -100,33 +105,52 @@ fn throttled(facts: &Facts) -> Option<Finding> {
         .because(why.to_owned())
         .because(waiting)
         .fix(
-            "No message is lost. If it lasts, look for a slow disk or slow consumers.",
+            "No message is lost. If this lasts, look for a slow disk or slow consumers.",
             ctl("list_connections name user state", None, &[]),
         );
     Some(finding)
 }
 
+fn exchange_name(name: &str) -> String {
+    if name.is_empty() {
+        "the default exchange".to_owned()
+    } else {
+        format!("exchange {}", quoted(name))
+    }
+}
+
 fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
-    if sum.dropped == 0 && sum.returned == 0 {
+    let exchanges = sum.exchanges.iter();
+    let (of_celery, mut exchanges): (Vec<_>, Vec<_>) =
+        exchanges.partition(|(name, _)| is_celery_control(name));
+    let of_others = |at: usize, total: u64| {
+        total.saturating_sub(of_celery.iter().map(|(_, counts)| counts[at]).sum())
+    };
+    let (dropped, returned) = (of_others(0, sum.dropped), of_others(1, sum.returned));
+    if exchanges.is_empty() && !of_celery.is_empty() || (dropped, returned) == (0, 0) {
         return None;
     }
+    exchanges.sort_by_key(|(name, counts)| (is_oslo_fanout(name), Reverse(**counts)));
+    let mut dropping = exchanges.iter().filter(|(_, counts)| counts[0] > 0);
+    let has_loss = if exchanges.is_empty() {
+        dropped > 0
+    } else {
+        dropping.any(|(name, _)| !is_oslo_fanout(name))
+    };
+    let severity = if has_loss { Warning } else { Notice };
+    let is_broadcast = !has_loss && dropped > 0;
+    // The default exchange has neither bindings nor an alternate exchange.
+    let mut others = exchanges.iter().filter(|(name, _)| !is_oslo_fanout(name));
+    let is_direct = !exchanges.is_empty() && others.all(|(name, _)| name.is_empty());
     let clients = facts.connections.iter().filter(|c| c.vhost == sum.vhost);
     let mut sources: Vec<_> = clients
         .flat_map(|client| client.unroutable.iter().map(move |to| (client, to)))
+        .filter(|(_, (exchange, _))| !is_celery_control(exchange))
         .collect();
-    // oslo.messaging casts to `TOPIC_fanout` whether or not any service listens to the topic.
-    let mut exchanges = sources.iter().map(|(_, (exchange, _))| exchange);
-    let is_broadcast = !sources.is_empty() && exchanges.all(|name| name.ends_with("_fanout"));
-    let measured = facts.drops_only_broadcasts.get(&sum.vhost).copied();
-    let is_broadcast = sum.dropped > 0 && measured.unwrap_or(is_broadcast);
-    let is_expected = sum.dropped == 0 || is_broadcast;
-    let severity = if is_expected { Notice } else { Warning };
-    // The default exchange has neither bindings nor an alternate exchange.
-    let is_direct = !sources.is_empty() && sources.iter().all(|(_, (name, _))| name.is_empty());
     let (advice, list) = if is_broadcast {
         (
             "That is normal for OpenStack, which casts to a fanout exchange whether or not a \
-             service listens.",
+             service listens. No action is needed.",
             "list_bindings",
         )
     } else if is_direct {
@@ -141,23 +165,35 @@ fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
             "list_bindings",
         )
     };
-    sources.sort_by_key(|(_, (_, count))| Reverse(*count));
+    sources.sort_by_key(|(_, (name, count))| (is_oslo_fanout(name), Reverse(*count)));
+    let exchanges = some_of(exchanges.iter().map(|(name, [dropped, returned])| {
+        format!("{} to {}", dropped + returned, exchange_name(name))
+    }));
     let sources = some_of(sources.iter().map(|(client, (exchange, count))| {
         format!(
-            "{count} from {} to exchange {}",
+            "{count} from {} to {}",
             name(client),
-            quoted(exchange)
+            exchange_name(exchange)
         )
     }));
     let subject = format!("Publishes in vhost {}", quoted(&sum.vhost));
     let mut finding = Finding::new(Kind::Unroutable, severity, subject, "reach no queue")
         .because(format!(
-            "In the last {} s: {} dropped, {} returned to their publishers.",
-            facts.window_s, sum.dropped, sum.returned
+            "In the last {} s: {dropped} dropped, {returned} returned to their publishers.",
+            facts.window_s
         ))
-        .because((!sources.is_empty()).then(|| format!("Since the clients connected: {sources}.")))
+        .because(
+            (!sources.is_empty())
+                .then(|| format!("Of the connected clients, since they connected: {sources}.")),
+        )
+        .because((!exchanges.is_empty()).then(|| {
+            format!(
+                "Of all clients, in the last {} s: {exchanges}.",
+                facts.window_s
+            )
+        }))
         .fix(advice, ctl(list, Some(("vhost", &sum.vhost)), &[]))
-        .weighing(sum.dropped + sum.returned);
+        .weighing(dropped + returned);
     finding.vhost = Some(sum.vhost.clone());
     if is_broadcast {
         finding.harm = Harm::Routine;

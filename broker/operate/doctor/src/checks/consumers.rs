@@ -41,7 +41,10 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         {
             findings.push(match not_reading.get(&queue.id) {
                 Some(&(client, session)) => {
-                    let evidence = format!("Client {} does not take its deliveries.", name(client));
+                    let evidence = format!(
+                        "Client {} does not take its deliveries: it has stopped reading from its socket.",
+                        name(client)
+                    );
                     close(finding.because(evidence), client, session, "not reading")
                 }
                 None => finding,
@@ -72,11 +75,14 @@ fn close(
         let loss = "closes the connection, which deletes its exclusive and auto-delete queues with \
                     their messages, and its unread deliveries that need no acknowledgement";
         return finding
-            .fix("Find out what the client waits for.", list)
+            .fix(
+                "Find out in the client's log what it waits for. This command lists the consumers.",
+                list,
+            )
             .or_destroy(loss, command);
     }
-    let advice = "Unless its tasks take that long, restart the client or close its connection. The \
-                  messages return to their queues.";
+    let advice = "If its tasks take that long, no action is needed. Otherwise restart the client, or \
+                  close its connection with this command. The messages then return to their queues.";
     finding.fix(advice, command)
 }
 
@@ -94,7 +100,8 @@ fn paused(queue: &Queue) -> Finding {
     about(queue, Kind::QueuePaused, severity, "is paused")
         .because(format!("It has {waiting} and {consumers}."))
         .fix(
-            "When the work is done, resume its deliveries.",
+            "An operator has paused it, so its consumers get no messages. This command resumes \
+             its deliveries.",
             leveret(
                 "messages resume",
                 Some(("vhost", &queue.vhost)),
@@ -114,8 +121,8 @@ fn stalled(facts: &Facts, queue: &Queue) -> Option<Finding> {
             counted(now.ready, "ready message"),
             counted(queue.consumers.into(), "consumer"),
         );
-        let advice = "Check whether its consumers are active, and whether other messages use up \
-                      their prefetch or credit.";
+        let advice = "Its consumers may be inactive, or their prefetch count or link credit may be \
+                      used up, also by messages of other queues. This command lists them.";
         about(queue, Kind::QueueStalled, Serious, "has stopped delivering")
             .because(format!(
                 "It has {waiting} and {consumers}, and delivered none in {} s.",

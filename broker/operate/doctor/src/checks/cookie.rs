@@ -26,7 +26,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             .because(evidence.to_owned())
             .fix(
                 "Rotate the cookie to the output of openssl rand -hex 32, and then remove the old \
-                 one. Meanwhile this must print the same on each node.",
+                 one. At each step, this command must print the same hash on all nodes.",
                 ctl("erlang_cookie_hash", None, &[]),
             );
         findings.push(finding);

@@ -30,7 +30,8 @@ fn lost(damage: &Damage, scope: &Scope) -> Option<Finding> {
     finding.evidence = listed.map(|text| format!("Loss: {text}.")).collect();
     let more = (visible.len() > LISTED_MAX).then(|| "check_damage lists the rest.".to_owned());
     Some(finding.because(more).fix(
-        "Check the disk, and publish the lost messages again if you can. Then clear this finding.",
+        "Check the disk, and publish the lost messages again if you can. Then clear this finding \
+         with this command.",
         ctl("acknowledge_damage", None, &[]),
     ))
 }
@@ -54,11 +55,13 @@ fn found(damage: &Damage) -> Option<Finding> {
     let finding = finding.because(totals);
     Some(match damage.waiting_messages {
         0 => finding.fix(
-            "Check its disk, and verify the rest of its data with scrub. Then clear this finding.",
+            "Check its disk, and verify the rest of its data with scrub. Then clear this finding \
+             with this command.",
             ctl("acknowledge_damage", None, &[]),
         ),
         _ => finding.fix(
-            "Check its disk, and start any node that is down. Verify the rest of its data.",
+            "Check its disk, and start any node that is down, because it may have good copies. This \
+             command verifies the rest of the data.",
             ctl("scrub", Some(("node", &damage.node)), &[]),
         ),
     })

@@ -20,10 +20,13 @@ fn stuck(queue: &Queue, count: u64, cause: &str) -> Finding {
     let predicate = "has stuck dead letters or due messages";
     let columns = ["name", "state", "messages", "messages_dlx"];
     about(queue, Kind::DeadLettersStuck, Warning, predicate)
-        .because(format!("It keeps and retries {count}. Cause: {cause}."))
+        .because(format!(
+            "They cannot enter their target, so the queue keeps and retries {count}. Cause: {cause}."
+        ))
         .fix(
-            "Give them a dead-letter exchange and a binding, make room in their target, or start \
-             its nodes. `leveret messages` shows, replays and deletes them.",
+            "Remove the cause: declare the missing exchange or binding, make room in the target \
+             queue, or start that queue's nodes. `leveret messages` shows, replays and deletes the \
+             stuck messages.",
             within(queue, "list_queues", &columns),
         )
         .weighing(count)
@@ -33,7 +36,7 @@ fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
     let (what, to_drop) = match dropped {
         Dropped::DeadLetters => (
             "dead letters that are unroutable or refused",
-            "give it `dead-letter-strategy: at-most-once` after the finalize. Before it, that key can \
+            "give it `dead-letter-strategy: at-most-once` after finalize_upgrade. Before that, the key can \
              disable a classic queue's whole policy",
         ),
         Dropped::WithoutPolicy => (
@@ -49,7 +52,7 @@ fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
             "publish them without `mandatory`",
         ),
     };
-    let predicate = "can drop messages today, and will keep them after the finalize";
+    let predicate = "can drop messages today, and will keep them after finalize_upgrade";
     let columns = ["name", "arguments", "effective_policy_definition"];
     about(queue, Kind::QueueWillKeep, Notice, predicate)
         .because(format!("It drops {what}."))

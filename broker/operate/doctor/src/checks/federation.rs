@@ -24,10 +24,13 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         let names = some_of(links.iter().map(|link| quoted(&link.name)));
         let failure = |link: &&FailedLink| format!("Failure: {}.", quoted(&link.error));
         let mut finding = Finding::new(Kind::FederationLinkDown, Warning, subject, &predicate)
-            .because(format!("Nothing arrives from it at {names}."))
+            .because(format!(
+                "These exchanges or queues get no messages from it: {names}."
+            ))
             .because(links.first().map(failure))
             .fix(
-                "Check the upstream broker and the upstream's parameter. This lists each failure.",
+                "Check the upstream broker and the upstream's definition. This command lists each \
+                 failure.",
                 ctl("federation_status --only-down", None, &[]),
             );
         finding.vhost = Some(vhost.clone());
@@ -53,7 +56,8 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
         )
         .because(format!("Failure: {}.", quoted(error)))
         .fix(
-            "Check its two brokers and its definition. Then restart it.",
+            "It moves no messages. Check its source, its destination and its definition. Then \
+             restart it with this command.",
             ctl("restart_shovel", Some(("vhost", vhost)), &[name]),
         );
         add(vhost, finding);
@@ -77,7 +81,7 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
     for (vhost, name, dropped) in &facts.dropping_shovels {
         let severity = if *dropped > 0 { Warning } else { Notice };
         let predicate =
-            "drops messages that match no binding, and will keep them after the finalize";
+            "drops messages that match no binding, and will keep them after finalize_upgrade";
         let count = counted(*dropped, "message");
         let finding = Finding::new(Kind::ShovelDrops, severity, subject(vhost, name), predicate)
             .because(format!(
@@ -85,7 +89,7 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
             ))
             .fix(
                 "If its destination's bindings are meant as a filter, set its dest-unroutable to \
-                 drop right after the finalize. Otherwise those messages collect at its source.",
+                 drop right after finalize_upgrade. Otherwise those messages collect at its source.",
                 ctl("list_parameters", Some(("vhost", vhost)), &[]),
             );
         add(vhost, finding.weighing(*dropped));

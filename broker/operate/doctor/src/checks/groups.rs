@@ -45,7 +45,10 @@ fn blocked(facts: &Facts, scope: &Scope) -> Option<Finding> {
     let alarmed = some_of(alarmed.map(|node| node.name.clone()));
     let finding = finding
         .suspecting(Suspect::Any(Kind::ReplicasPaused))
-        .because("Their majority needs a node that has a resource alarm.".to_owned())
+        .because(
+            "Too few of their replicas are on running nodes without a memory or disk alarm."
+                .to_owned(),
+        )
         .because(
             scope
                 .nodes
@@ -71,11 +74,17 @@ fn too_few_replicas(facts: &Facts) -> Option<Finding> {
         let spare = nodes.find(|it| !group.voters.contains(&it.name))?;
         within(queue, "add_member", &[&queue.name, &spare.name])
     };
-    Some(finding.fix(
-        "The cluster adds replicas by itself, one at a time. Start the nodes that are down. After \
-         its removal from a group, a node returns only once add_member names it.",
-        facts.queues.iter().find_map(add_replica).or_else(|| ctl("cluster_status", None, &[])),
-    ))
+    Some(
+        finding.fix(
+            "The cluster adds replicas by itself, one at a time. Start the nodes that are down. If \
+         an operator has removed a node's replica, only add_member puts it back.",
+            facts
+                .queues
+                .iter()
+                .find_map(add_replica)
+                .or_else(|| ctl("cluster_status", None, &[])),
+        ),
+    )
 }
 
 fn zone_critical(facts: &Facts) -> Option<Finding> {

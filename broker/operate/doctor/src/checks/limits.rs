@@ -33,7 +33,8 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         )
         .because("A restore from a backup has not finished.".to_owned())
         .fix(
-            "If leveret restore was interrupted, run it again. This shows what has arrived.",
+            "If leveret restore was interrupted, run it again. This command shows the queues \
+             that are restored so far.",
             ctl("list_queues name messages", Some(("vhost", vhost)), &[]),
         );
         finding.vhost = Some(vhost.clone());
@@ -109,12 +110,13 @@ fn at_limit(facts: &Facts, limit: &Limit) -> Finding {
         Limited::VhostBytes => (
             Serious,
             "Its publishers are blocked.".to_owned(),
-            "Consume or purge its queues, or raise the limit.",
+            "Consume from its queues, or raise the limit with this command.",
         ),
         _ => (
             if refused > 0 { Serious } else { Warning },
             format!("Recent refusals: {refused}."),
-            "Look for a client that leaks them. Unless the limit is intended, raise it.",
+            "The next one is refused. Look for a client that keeps opening or declaring new ones. \
+             If the limit is too low, raise it with this command.",
         ),
     };
     let (subject, predicate) = (

@@ -13,7 +13,7 @@ pub(super) fn peers_advice(facts: &Facts) -> &'static str {
     if !facts.wiped_nodes.is_empty() {
         "Follow the advice for the nodes that have lost their data, and start those that are down."
     } else if services.any(|service| !service.rejected_peers.is_empty()) {
-        "Fix the handshakes with the other nodes first."
+        "First follow the advice for the nodes whose handshakes fail."
     } else if !facts.starting_nodes.is_empty() {
         "Wait for the nodes that are starting, and start those that are down."
     } else {
@@ -36,12 +36,13 @@ pub(super) fn not_started(facts: &Facts) -> Option<Finding> {
             );
             finding.fix(advice, wait)
         }
-        Some(StartObstacle::Stopped) => {
-            finding.fix("Let it join its cluster.", ctl("start_app", None, &[]))
-        }
+        Some(StartObstacle::Stopped) => finding.fix(
+            "An operator has run stop_app. This command lets the node join its cluster.",
+            ctl("start_app", None, &[]),
+        ),
         Some(StartObstacle::Mismatch) => {
-            let advice = "Take the steps that the reason names, or else compare the names, the \
-                          lists of nodes and the releases of all nodes.";
+            let advice = "Take the steps that the reason names. If it names none, compare the node \
+                          names, the lists of nodes and the releases of all nodes.";
             finding.fix(advice, ctl("environment", None, &[]))
         }
     })
@@ -58,7 +59,7 @@ pub(super) fn wiped(facts: &Facts, name: &str) -> Finding {
     if members > 1 && lost * 2 >= members {
         let advice = format!(
             "{REMOUNT} Otherwise too few nodes have data to form a majority. Run \
-             force_standalone_boot on the one with the longest logs, first with --dry-run, and \
+             force_standalone_boot on the node with the longest logs, first with --dry-run, and \
              let the others join it."
         );
         return finding.fix(advice, status);

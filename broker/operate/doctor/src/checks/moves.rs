@@ -43,7 +43,8 @@ fn misplaced(facts: &Facts) -> Option<Finding> {
         )
     });
     Some(finding.because(cause.to_owned()).because(loss).fix(
-        "Finalize any upgrade, and then move the queues. They keep serving meanwhile.",
+        "If an upgrade is not finalized, run finalize_upgrade first. This command then moves the \
+         queues, which keep serving their clients.",
         ctl("apply_replica_policies", None, &[]),
     ))
 }

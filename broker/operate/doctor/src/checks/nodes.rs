@@ -37,7 +37,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         let finding = Finding::new(Kind::FinalizeDue, Notice, subject, "is not finalized");
         let evidence = "All nodes support a newer cluster version than the one in use.";
         findings.push(finding.because(evidence.to_owned()).fix(
-            "Finalize it to enable the new features. Afterwards no node can be downgraded.",
+            "This command enables the features of the new release. Afterwards no node can be \
+             downgraded.",
             ctl("finalize_upgrade", None, &[]),
         ));
     }
@@ -129,21 +130,25 @@ fn down(facts: &Facts, node: &Node) -> Finding {
         ),
         Presence::Down => (
             "is down",
-            format!("It has stopped, unless it is still reading its data after a start. {start}"),
+            format!(
+                "Its process has stopped. {start} If you have just started it, wait instead: a \
+                 node counts as down while it reads its data."
+            ),
             command,
         ),
         _ => (
             "does not answer",
             format!(
-                "Check its host and the network between the nodes. If its process hangs, kill it. \
-                 It may have stopped. {start}"
+                "Its process hangs or has stopped, or the network to it has failed. Check its host \
+                 and the network. If the process hangs, kill it. {start}"
             ),
             command,
         ),
     };
     let severity = if node.drained { Warning } else { Serious };
     let is_stopped = !facts.starting_nodes.contains(&node.name);
-    let lost = "It counts as a member until it returns, or until forget_cluster_node removes it.";
+    let lost = "It stays a member of the cluster. If it will never return, remove it with \
+                forget_cluster_node.";
     let planned = "It was drained before it stopped.";
     about(node, Kind::NodeDown, severity, predicate)
         .because(answering(facts))
@@ -153,10 +158,11 @@ fn down(facts: &Facts, node: &Node) -> Finding {
 }
 
 fn rejection(peer: &str, by: &str, reason: &str) -> Finding {
-    let advice = "Run this for each node, on its host and with its data directory. If a hash \
-                  differs, give that node the cookie file of the others and restart it. Otherwise \
-                  compare their inter-node TLS settings and releases, and read their logs. If \
-                  it now belongs to another cluster, remove it with forget_cluster_node.";
+    let advice = "It cannot take part in the cluster, usually because its cookie differs. Run this \
+                  command on each node's host, with that node's data directory. If a hash differs, \
+                  give that node the cookie file of the others and restart it. If the hashes are \
+                  equal, compare the nodes' inter-node TLS settings and releases, and read their \
+                  logs. If the node has joined another cluster, remove it with forget_cluster_node.";
     let predicate = "runs, but handshakes with it fail";
     let mut finding = Finding::new(
         Kind::PeerRejected,
@@ -175,8 +181,8 @@ fn minority(facts: &Facts, node: &Node) -> Option<Finding> {
                   are kept.";
     let missing = some_of(absent(facts).map(|node| node.name.clone()));
     let advice = if is_cut_off(facts) && facts.starting_nodes.is_empty() {
-        "The other nodes may be healthy. Run doctor on one of them: if it answers, repair this \
-         node's network. Otherwise check their hosts."
+        "The other nodes may be healthy, and only this node cut off. Run doctor on one of them. \
+         If that node answers, repair this node's network. Otherwise check their hosts."
     } else {
         peers_advice(facts)
     };
@@ -199,8 +205,11 @@ fn drained(facts: &Facts, node: &Node) -> Option<Finding> {
     node.drained.then(|| {
         about(node, Kind::NodeDrained, severity, "is in maintenance")
             .because((!has_substitute).then(|| "No other node is in service.".to_owned()))
-            .because("It serves no clients after drain or stop_app.".to_owned())
-            .fix("When the work is done, revive it.", on(node, "revive"))
+            .because("An operator has run drain or stop_app, so it serves no clients.".to_owned())
+            .fix(
+                "When the maintenance is over, this command puts it back into service.",
+                on(node, "revive"),
+            )
     })
 }
 
@@ -261,12 +270,13 @@ fn relieve(finding: Finding, facts: &Facts, node: &Node) -> Finding {
         others.filter(|it| !it.replicas_paused && !it.probe.as_ref().is_some_and(is_slow));
     match healthy.count() * 2 > facts.nodes.len() {
         true => finding.fix(
-            "Check its host. Meanwhile, move its clients and leaderships to the other nodes.",
+            "Check the load and the hardware of its host. Meanwhile, this command moves its clients \
+             and its queue leaders to the other nodes.",
             on(node, "drain"),
         ),
         false => finding.fix(
-            "Run this on its host to see what else loads it, or move the data directory to a faster \
-             disk.",
+            "Run this on its host to see whether other programs load it. If none does, move the \
+             data directory to a faster disk.",
             Some("vmstat 1 3".to_owned()),
         ),
     }
@@ -279,7 +289,7 @@ fn slow_node(facts: &Facts, node: &Node) -> Option<Finding> {
         (false, true) => "has a much slower network link than its peers",
         (false, false) => return None,
     };
-    let effect = "It hands over its leaderships, and gets them back once it is well.";
+    let effect = "The other nodes lead its queues until it is as fast as they are again.";
     let probes = facts
         .nodes
         .iter()
@@ -300,8 +310,12 @@ fn lagging(facts: &Facts, node: &Node) -> Option<Finding> {
         facts.window_s
     );
     let advice = match now < before {
-        true => "It is catching up. Stop no other node until this command returns.",
-        false => "Check its disk and network. Stop no other node until this command returns.",
+        true => {
+            "It is catching up. Stop no other node meanwhile. This command waits until that is safe again."
+        }
+        false => {
+            "Check its disk and network. Stop no other node meanwhile. This command waits until that is safe again."
+        }
     };
     (before.min(now) >= LAG_ENTRIES).then(|| {
         about(
@@ -330,13 +344,18 @@ fn skewed(node: &Node) -> Option<Finding> {
         duration(skew_ms / 1000)
     );
     (skew_ms.saturating_sub(clock.error_ms) >= SKEW_MS).then(|| {
-        about(node, Kind::ClockSkew, Warning, "has a different time")
-            .because(evidence)
-            .fix(
-                "Run this on the host whose time is wrong.",
-                Some("timedatectl set-ntp true".to_owned()),
-            )
-            .weighing(skew_ms)
+        about(
+            node,
+            Kind::ClockSkew,
+            Warning,
+            "has a clock that differs from this node's",
+        )
+        .because(evidence)
+        .fix(
+            "Run this on the host whose time is wrong, to synchronise its clock.",
+            Some("timedatectl set-ntp true".to_owned()),
+        )
+        .weighing(skew_ms)
     })
 }
 
@@ -383,7 +402,8 @@ fn certificates(facts: &Facts, node: &Node, probe: &Probe) -> Vec<Finding> {
         let finding = about(node, Kind::Certificate, severity, &predicate)
             .because(format!("File: {}.", quoted(file)))
             .fix(
-                "Replace the file and its key, and then check the result.",
+                "TLS connections fail without a valid certificate. Replace the file and its key. The \
+                 node reloads them by itself, and this command checks the result.",
                 on(node, "check_certificate_expiration --within 30 --unit days"),
             );
         Some(finding.weighing(u64::MAX - expires_ms.unwrap_or(0)))
@@ -396,7 +416,8 @@ fn failing_backend(node: &Node, (backend, reason): &(String, String)) -> Finding
     about(node, Kind::AuthBackendFailing, Serious, &predicate)
         .because(format!("Latest failure: {}.", quoted(reason)))
         .fix(
-            "Check the server and the backend's settings. The next answer clears this finding.",
+            "Logins that need this backend are refused. Check its server and its settings. This \
+             finding ends with the server's next answer.",
             on(node, "list_auth_backends"),
         )
 }
@@ -412,9 +433,9 @@ fn open_websockets(facts: &Facts, node: &Node) -> Option<Finding> {
     let predicate = "lets a page of any site log in as guest";
     let finding = about(node, Kind::WebsocketOpen, Warning, predicate)
         .because(format!(
-            "It accepts WebSockets of every origin on {listeners}, and guest needs no secret."
+            "It accepts WebSockets of every origin on {listeners}, and guest has its default password or is the anonymous user."
         ))
-        .because("loopback_users does not include guest.".to_owned())
+        .because("loopback_users does not include guest, so guest may log in from other hosts.".to_owned())
         .fix(
             format!(
                 "Set {} to the origin of your own pages, such as https://app.example, and restart \

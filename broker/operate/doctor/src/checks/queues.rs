@@ -1,5 +1,6 @@
 //! Findings about queues.
 
+use leveret_calls::is_celery_control;
 use leveret_topology::setting::{DELIVERY_LIMIT, MAX_LENGTH, MAX_LENGTH_BYTES};
 
 use super::{agents, policy};
@@ -22,8 +23,8 @@ const FORECAST_MAX_S: u64 = 30 * 86_400;
 /// The smallest length limit that is suggested, in bytes.
 const SUGGESTED_BYTES_MIN: u64 = 64 << 20;
 
-const NOTIFICATIONS_ADVICE: &str = "Start their listener, such as Ceilometer. If none is wanted, \
-    set driver = noop in the services' [oslo_messaging_notifications].";
+const NOTIFICATIONS_ADVICE: &str = "Start the service that reads these notifications, such as \
+    Ceilometer. If you need none, set driver = noop in the services' [oslo_messaging_notifications].";
 
 pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     findings.extend(unavailable(facts, scope));
@@ -39,7 +40,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         }
         // The operator has chosen to let an unread queue drop its oldest messages.
         let is_capped = queue.bounded
-            && (queue.consumers == 0 || queue.stream)
+            && (queue.readers() == 0 || queue.stream)
             && queue
                 .operator_policy
                 .as_ref()
@@ -73,7 +74,18 @@ pub(super) fn has_publishes(queue: &Queue) -> bool {
 
 /// Whether it is normal for OpenStack that nothing reads this queue.
 fn is_routinely_unread(queue: &Queue) -> bool {
-    queue.consumers == 0 && (is_for_notifications(&queue.name) || is_per_process(&queue.name))
+    queue.readers() == 0 && (is_for_notifications(&queue.name) || is_per_process(&queue.name))
+}
+
+/// The queue's consumers, and the clients that poll it.
+fn readers(queue: &Queue) -> String {
+    let consumers = counted(queue.consumers.into(), "consumer");
+    let pollers = counted(queue.pollers.into(), "polling client");
+    match (queue.consumers, queue.pollers) {
+        (_, 0) => consumers,
+        (0, _) => pollers,
+        _ => format!("{consumers} and {pollers}"),
+    }
 }
 
 pub(super) fn name(queue: &Queue) -> String {
@@ -118,7 +130,7 @@ fn bottleneck(facts: &Facts, queue: &Queue) -> Option<&'static str> {
     let id = &queue.id;
     Some(match () {
         () if facts.paused_queues.contains(id) => "Resume its deliveries, which are paused.",
-        () if queue.consumers == 0 => return None,
+        () if queue.readers() == 0 => return None,
         () if facts.failing_keys.contains_key(id) => "Fix the message that blocks one of its keys.",
         () if facts.delivery_rates.contains_key(id) => {
             "Raise its delivery rate. More consumers help only below that rate."
@@ -133,11 +145,12 @@ fn bottleneck(facts: &Facts, queue: &Queue) -> Option<&'static str> {
 fn discarding(facts: &Facts, queue: &Queue) -> Option<Finding> {
     let discards = facts.symptoms.get(&queue.id)?.discards?;
     // Every restart of an OpenStack service leaves such queues, and no process wants their messages.
-    let is_abandoned = queue.consumers == 0 && is_per_process(&queue.name);
+    let is_abandoned =
+        queue.readers() == 0 && (is_per_process(&queue.name) || is_celery_control(&queue.name));
     if queue.stream || is_abandoned || facts.dead_lettering_queues.contains(&queue.id) {
         return None;
     }
-    let advice = bottleneck(facts, queue).unwrap_or(match queue.consumers {
+    let advice = bottleneck(facts, queue).unwrap_or(match queue.readers() {
         0 if is_for_notifications(&queue.name) => NOTIFICATIONS_ADVICE,
         0 => "Start its consumer.",
         _ => "Check its consumers, add more, or raise the TTL or the length limit.",
@@ -147,7 +160,7 @@ fn discarding(facts: &Facts, queue: &Queue) -> Option<Finding> {
         duration(discards.age_ms.div_ceil(1000).max(1)),
         discards.expired,
         discards.dropped,
-        counted(queue.consumers.into(), "consumer")
+        readers(queue)
     );
     let advice = format!("{advice} A dead-letter exchange would keep such messages.");
     let is_routine = is_routinely_unread(queue);
@@ -188,8 +201,8 @@ fn unavailable(facts: &Facts, scope: &Scope) -> Option<Finding> {
     .because(format!("{}.", some_of(queues.clone().map(name))))
     .because(super::groups::missing_nodes(facts, queues).filter(|_| scope.nodes))
     .fix(
-        "Their clients wait until a majority of the nodes elects a leader, which takes about a \
-             second in a failover. Otherwise, start the missing nodes.",
+        "Their clients wait until a majority of the replicas elects a leader. A failover takes \
+         about a second. If this lasts longer, start the nodes that are down.",
         within(first, "list_unresponsive_queues", &[]),
     );
     Some(finding)
@@ -287,12 +300,12 @@ fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Opt
             rate(bytes_per_s),
             now.published.saturating_sub(start.published),
             now.consumed.saturating_sub(start.consumed),
-            counted(queue.consumers.into(), "consumer"),
+            readers(queue),
         ))
         .because(forecast.map(|forecast| {
             let (node, rate) = (&forecast.node.name, rate(forecast.bytes_per_s));
             match forecast.full_in_s {
-                0 => format!("The disk of {node} has reached its limit."),
+                0 => format!("The free disk space of {node} has fallen to its limit."),
                 left_s => format!(
                     "At {rate} for all growing queues, the disk of {node} is full in {}.",
                     duration(left_s)
@@ -303,13 +316,16 @@ fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Opt
     // A length limit does not count unacknowledged messages.
     let is_unacked = now.ready <= start.ready;
     let advice = match bottleneck(facts, queue) {
-        _ if queue.stream => "Add disk space, or give the stream a retention.",
+        _ if queue.stream => {
+            "Add disk space, or limit the stream's retention with max-age or max-length-bytes."
+        }
         _ if is_unacked => {
-            "Its consumers hold these messages. Make them acknowledge, and set a prefetch count."
+            "Its consumers hold these messages without acknowledging them. Make them acknowledge, \
+             and set a prefetch count."
         }
         Some(advice) => advice,
         None if queue.bounded => "Add consumers before the queue reaches its length limit or TTL.",
-        None if is_for_notifications(&queue.name) && queue.consumers == 0 => NOTIFICATIONS_ADVICE,
+        None if is_for_notifications(&queue.name) && queue.readers() == 0 => NOTIFICATIONS_ADVICE,
         None => "Start its consumers, or add more.",
     };
     let finding = finding.fix(advice, within(queue, "list_consumers", &[]));
@@ -344,7 +360,9 @@ fn is_for_notifications(name: &str) -> bool {
 }
 
 fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
-    if queue.stream || queue.consumers > 0 || now.ready == 0 {
+    // Unacknowledged messages show a busy client, which polls or has cancelled its consumer.
+    let is_read = queue.consumers > 0 || now.unacked > 0;
+    if queue.stream || is_read || now.ready == 0 || is_celery_control(&queue.name) {
         return None;
     }
     let start = queue.past.map(|[start, _]| start);
@@ -353,6 +371,9 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
         return None;
     }
     let has_lasted = start.is_some_and(|start| start.ready > 0);
+    if queue.pollers > 0 || queue.was_polled && !has_lasted {
+        return has_lasted.then(|| unfetched(facts, queue, now));
+    }
     let is_wanted = has_publishes(queue) && !is_routinely_unread(queue);
     let severity = if !has_lasted || is_routinely_unread(queue) {
         Notice
@@ -371,13 +392,19 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
         (
             Kind::StaleQueue,
             "belongs to an OpenStack process that has disconnected",
-            "That is normal after a restart. Otherwise check whether that process reconnects.",
+            "That is normal after a restart of the process. If it was not restarted, check in its \
+             log why it does not reconnect.",
         )
     } else {
         (
             Kind::NoConsumer,
             "has messages and no consumer",
-            "Start its consumer.",
+            if queue.was_polled {
+                "Clients have polled it with basic.get, but none of them is connected now. Unless \
+                 they connect only to poll, start them."
+            } else {
+                "Start its consumer."
+            },
         )
     };
     let messages = counted(now.ready, "message");
@@ -389,12 +416,14 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
         ),
         _ => (format!("deletes the queue's {messages}"), "purge_queue"),
     };
+    // A worker that connects for each poll may just be busy.
+    let discard = within(queue, verb, &[&queue.name]).filter(|_| !queue.was_polled);
     let mut finding = about(queue, kind, severity, predicate)
         .fix(
             advice,
             within(queue, "list_queues name messages consumers", &[]),
         )
-        .or_destroy(&loss, within(queue, verb, &[&queue.name]));
+        .or_destroy(&loss, discard);
     if is_wanted {
         finding.harm = Harm::SomeClients;
     }
@@ -405,6 +434,24 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
     );
     let idle = has_lasted.then(|| format!("None was delivered in the last {} s.", facts.window_s));
     Some(finding.because(waiting).because(idle).weighing(now.ready))
+}
+
+/// A queue whose polling clients are connected, and have fetched nothing within the window.
+fn unfetched(facts: &Facts, queue: &Queue, now: &Sample) -> Finding {
+    let predicate = "has messages that its polling clients have not fetched yet";
+    about(queue, Kind::QueueStalled, Notice, predicate)
+        .because(format!(
+            "It has {} and {}. None was fetched in the last {} s.",
+            counted(now.ready, "ready message"),
+            readers(queue),
+            facts.window_s
+        ))
+        .fix(
+            "That is normal if the clients are busy, or poll less often. Otherwise check whether \
+             they hang, or start more of them.",
+            within(queue, "queue_activity", &[&queue.name]),
+        )
+        .weighing(now.ready)
 }
 
 fn full(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
@@ -432,14 +479,14 @@ fn full(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
         "It has {} ({}) and {}. Its limit is {limit}.",
         counted(now.ready, "ready message"),
         bytes(queue.ready_bytes),
-        counted(queue.consumers.into(), "consumer")
+        readers(queue)
     ))
     .weighing(now.ready);
     let advice = bottleneck(facts, queue).unwrap_or("Add consumers.");
     Some(
         match policy::raise(facts, queue, key, most, used.max(1).saturating_mul(2)) {
             raise @ Some(_) => finding.fix(
-                format!("{advice} Meanwhile, this doubles the queue's limit."),
+                format!("{advice} Meanwhile, this command doubles the queue's limit."),
                 raise,
             ),
             None => finding.fix(

@@ -1,6 +1,9 @@
 //! Findings about clients that a node refuses or keeps waiting, whatever the cause is.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+
+use leveret_calls::is_routine_missing_exchange;
 
 use super::clients::name;
 use super::nodes::{about, on};
@@ -16,6 +19,8 @@ use crate::text::{counted, duration, host_of, quoted, some_of};
 
 /// Fewer refusals than this are a typing error.
 const REFUSALS_MIN: u64 = 3;
+/// Limit on the reasons that one finding lists.
+const REASONS_MAX: usize = 8;
 const ACCESS_REFUSED: u16 = 403;
 const NOT_FOUND: u16 = 404;
 
@@ -35,7 +40,9 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
             _ => scope.has(&it.vhost) && scope.user.as_ref().is_none_or(|user| *user == it.user),
         };
         if is_visible && !facts.limits.iter().any(|limit| limit.has_caused(it)) {
-            runs.entry((it.step, &it.user, &it.vhost))
+            // A user's requests count together, whatever their reply codes are.
+            let step = Some(it.step).filter(|step| !matches!(step, Step::Request(_)));
+            runs.entry((step, is_routine(it), &it.user, &it.vhost))
                 .or_default()
                 .push(it);
         }
@@ -72,13 +79,14 @@ fn barred(facts: &Facts, node: &Node, barrier: &Barrier) -> Option<Finding> {
     };
     let at_limit = |evidence: &str| {
         finding(evidence).because(busiest(facts, node)).fix(
-            "Restart the client that leaks them, or raise the limit and restart the node.",
+            "If a client keeps opening connections or channels, fix and restart it. Otherwise raise \
+             the limit in the configuration, and restart the node.",
             ctl("list_connections user peer_host channels", None, &[]),
         )
     };
     Some(match barrier {
         Barrier::Suspended => finding("An operator has suspended its listeners.").fix(
-            "When the work is done, resume them.",
+            "Open connections keep working. This command makes the node accept new ones again.",
             on(node, "resume_listeners"),
         ),
         Barrier::CannotListen(error) => {
@@ -100,8 +108,8 @@ fn barred(facts: &Facts, node: &Node, barrier: &Barrier) -> Option<Finding> {
             )
         }
         Barrier::Connections(max) => at_limit(&format!(
-            "It has reached connection_max, or a protocol's own limit: {max}. Sockets that have \
-             not logged in count too."
+            "It has reached its limit of {max} connections, which connection_max or a protocol's \
+             own setting gives. Sockets that have not logged in count too."
         )),
         Barrier::Channels => at_limit("Its channels have reached channel_max_per_node."),
         Barrier::Descriptors => {
@@ -111,21 +119,43 @@ fn barred(facts: &Facts, node: &Node, barrier: &Barrier) -> Option<Finding> {
     })
 }
 
-/// `runs` have the same step, user and virtual host.
+fn is_routine(run: &Refusal) -> bool {
+    run.step == Step::Request(NOT_FOUND) && is_routine_missing_exchange(&run.reason)
+}
+
+/// One sentence for each of the most frequent reasons.
+fn reasons(runs: &[&Refusal]) -> Vec<String> {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for run in runs {
+        *counts.entry(&run.reason).or_default() += run.count;
+    }
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    let listed = counts.iter().take(REASONS_MAX);
+    let mut sentences = Vec::from_iter(listed.map(|(reason, count)| {
+        format!(
+            "Reason of {}: {}.",
+            counted(*count, "refusal"),
+            quoted(reason)
+        )
+    }));
+    if counts.len() > REASONS_MAX {
+        sentences.push("The nodes' logs have the other reasons.".to_owned());
+    }
+    sentences
+}
+
+/// `runs` have the same user and virtual host. They are all of one step, or all of requests.
 fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
     let count: u64 = runs.iter().map(|it| it.count).sum();
-    let longest = runs
+    let lasted_ms = runs.iter().map(|run| run.lasted_ms).max()?;
+    let commonest = runs
         .iter()
-        .max_by_key(|it| it.lasted_ms)
+        .max_by_key(|run| run.count)
         .filter(|_| count >= REFUSALS_MIN)?;
     let Refusal {
-        step,
-        user,
-        vhost,
-        lasted_ms,
-        reason,
-        ..
-    } = longest;
+        step, user, vhost, ..
+    } = commonest;
     let list = |command| ctl(command, Some(("vhost", vhost)), &[]);
     let (what, advice, command) = match step {
         Step::Handshake => (
@@ -141,22 +171,31 @@ fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
         ),
         Step::Login => (
             "Logins",
-            "Correct the client's credentials, or use add_user or change_password.",
+            "Correct the client's user and password. Or create the user with add_user, or set its \
+             password with change_password.",
             ctl("list_users", None, &[]),
         ),
         Step::Open => (
             "Connections",
-            "Correct the client's virtual host, or use add_vhost and set_permissions.",
+            "Correct the client's virtual host. Or create that with add_vhost, and give the user \
+             access with set_permissions.",
             ctl("list_vhosts", None, &[]),
+        ),
+        Step::Request(_) if is_routine(commonest) => (
+            "Requests",
+            "That is normal for OpenStack after a caller or the last listener of a topic has left. \
+             No action is needed.",
+            list("list_exchanges name"),
         ),
         Step::Request(ACCESS_REFUSED) => (
             "Requests",
-            "Correct the client, or grant the access with set_permissions.",
+            "The user lacks a permission. If the client needs it, grant it with set_permissions.",
             list("list_permissions"),
         ),
         Step::Request(_) => (
             "Requests",
-            "Correct the client, or the object or limit that the reason names.",
+            "A refused publish is lost unless its client sends it again. Correct the client, or \
+             change the queue, exchange or limit that the reason names.",
             list("list_queues name durable arguments"),
         ),
         Step::Publish => (
@@ -170,15 +209,16 @@ fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
         Step::Login => format!("{what} of user {}", quoted(user)),
         _ => format!("{what} of user {} in vhost {}", quoted(user), quoted(vhost)),
     };
-    // An RPC server gets 404 for each reply to a caller that has left.
-    let is_missing = *step == Step::Request(NOT_FOUND);
-    // The same holds for a cast after the last listener has taken its fanout exchange with it.
-    let is_routine = |run: &&Refusal| {
-        run.reason.contains("exchange 'reply_") || run.reason.contains("_fanout' ")
-    };
-    let severity = if is_missing && runs.iter().all(is_routine) {
+    // A missing queue or exchange is often one that its own client has not declared yet.
+    let others = runs
+        .iter()
+        .filter(|run| run.step != Step::Request(NOT_FOUND));
+    let is_missing = others.clone().next().is_none();
+    let has_lasted = others.clone().any(|run| run.lasted_ms >= LONG_MS)
+        && others.map(|run| run.count).sum::<u64>() >= REFUSALS_MIN;
+    let severity = if is_routine(commonest) {
         Notice
-    } else if !is_missing && *lasted_ms >= LONG_MS {
+    } else if has_lasted {
         Serious
     } else {
         Warning
@@ -190,12 +230,12 @@ fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
     );
     let mut finding = Finding::new(Kind::ClientsRefused, severity, subject, "are refused")
         .because(format!(
-            "{count} refusals in {}. Reason: {}.",
+            "In all, {count} refusals in {}.",
             duration(lasted_ms.div_ceil(1000).max(1)),
-            quoted(reason)
         ))
         .because((!hosts.is_empty()).then(|| format!("The clients are at {hosts}.")))
         .fix(advice, command);
+    finding.evidence.splice(..0, reasons(runs));
     finding.vhost = Some(vhost.clone()).filter(|it| !it.is_empty());
     if is_missing {
         finding.harm = Harm::Routine;
@@ -211,7 +251,7 @@ fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
     Some(
         finding
             .suspecting(cause.map(Suspect::Serious))
-            .weighing(per_hour(count, *lasted_ms)),
+            .weighing(per_hour(count, lasted_ms)),
     )
 }
 
@@ -263,7 +303,8 @@ fn waiting(facts: &Facts, findings: &mut Vec<Finding>) {
                 "{count} made no progress for up to {time}: {names}."
             ))
             .fix(
-                "Fix the findings above first. Then check the disks and links of the leaders.",
+                "Fix any finding about a node first. Otherwise check the disks of the nodes, and \
+                 the network between them.",
                 ctl("cluster_status", Some(("node", node)), &[]),
             );
         finding.suspects = delays(node, what);

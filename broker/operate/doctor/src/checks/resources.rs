@@ -19,11 +19,13 @@ pub(super) fn low_on_memory(finding: Finding, facts: &Facts, node: &Node) -> Fin
         alarm,
     } = node.memory;
     let reason = if most == 0 {
-        Some("A watermark of 0 blocks publishers whatever is in use. An operator has set it.")
+        Some("An operator has set a memory watermark of 0, which always blocks publishers.")
     } else if alarm && now <= most {
-        Some("The use was above that at the node's last check. If it stays below, the alarm ends.")
+        Some(
+            "More than that was in use at the node's last check. The alarm ends if the use stays lower.",
+        )
     } else {
-        (!alarm).then_some("This warning begins at 90 % of that.")
+        (!alarm).then_some("This warning begins at 90 % of that limit.")
     };
     let finding = finding
         .because(format!(
@@ -36,12 +38,13 @@ pub(super) fn low_on_memory(finding: Finding, facts: &Facts, node: &Node) -> Fin
         .map_or(0, |it| it.machine_bytes);
     let raised = node.memory.now.saturating_mul(2).max(MEMORY_LIMIT_MIN);
     if raised > machine / 10 * 6 {
-        let advice = "See what uses the memory. Close idle connections, or give the host more.";
+        let advice = "This command shows what uses the memory. Close idle connections, or give the \
+                      host more memory.";
         return finding.fix(advice, on(node, "memory_breakdown"));
     }
     let advice = format!(
-        "memory_breakdown shows what uses it. If the host can spare {} of its {}, this raises the \
-         limit until the node restarts.",
+        "memory_breakdown shows what uses the memory. If the host can spare {} of its {}, this \
+         command raises the limit until the node restarts.",
         bytes(raised),
         bytes(machine)
     );
@@ -62,12 +65,14 @@ pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Findi
     let starved = node.probe.as_ref().and_then(|probe| probe.starved_of_bytes);
     let reason = match starved {
         Some(segment_bytes) => Some(format!(
-            "It is also raised while the journal cannot allocate its next segment of {}, or has \
+            "The alarm is also raised while the journal cannot allocate its next segment of {}, or has \
              used its reserve. That is the case now. The node's log has the file system's error, \
              which can also be a quota or a lack of inodes.",
             bytes(segment_bytes)
         )),
-        None if !node.disk_free.alarm => Some("This warning begins at twice that.".to_owned()),
+        None if !node.disk_free.alarm => {
+            Some("This warning begins at twice that limit.".to_owned())
+        }
         None if node.disk_free.now >= node.disk_free.limit => Some(
             "At the node's last check less was free, or its journal could not allocate a segment."
                 .to_owned(),
@@ -95,7 +100,9 @@ pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Findi
         // A lower limit gives the journal no space.
         lowered @ DISK_LIMIT_MIN.. if starved.is_none() && lowered < node.disk_free.limit => {
             finding.fix(
-                format!("{advice} Meanwhile, this lowers the limit until the node restarts."),
+                format!(
+                    "{advice} Meanwhile, this command lowers the limit until the node restarts."
+                ),
                 on(node, &format!("set_disk_free_limit {lowered}")),
             )
         }
@@ -106,14 +113,14 @@ pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Findi
 pub(super) fn low_on_descriptors(finding: Finding, facts: &Facts, node: &Node) -> Finding {
     let Level { now, limit, .. } = node.descriptors;
     let finding = finding.because(format!(
-        "Open: {now} of {limit}, of which some are reserved."
+        "Open file descriptors: {now} of {limit}. Some are reserved for the node's own files."
     ));
     let service = facts.services.get(&node.name);
     let refusing = service
         .map(|service| service.client_descriptors)
         .filter(|count| *count > 0);
-    let finding =
-        finding.because(refusing.map(|count| format!("New clients are refused from {count} on.")));
+    let finding = finding
+        .because(refusing.map(|count| format!("New clients are refused once {count} are open.")));
     let setting = facts.deployment.descriptor_setting();
     let advice = format!("Look for a client that leaks connections, or raise {setting}.");
     let raised = limit.max(now).max(512).saturating_mul(2);

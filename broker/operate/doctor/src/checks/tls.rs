@@ -39,12 +39,13 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         );
         let predicate = "has run without verifying its server's certificate";
         let evidence = "An earlier upgrade wrote verify=verify_none&set_by=upgrade into its URI. \
-                        From release 0.7.0 on that is ignored, so the link fails if it cannot verify.";
+                        From release 0.7.0 on, these are ignored. The link then fails if it cannot \
+                        verify the certificate.";
         let mut finding = Finding::new(Kind::UnverifiedLink, Warning, subject, predicate)
             .because(evidence.to_owned())
             .fix(
                 "Set it again without those two parameters, and with cacertfile for a private CA. \
-                 To accept any server, remove only set_by=upgrade. This lists the URIs.",
+                 To accept any server, remove only set_by=upgrade. This command lists the URIs.",
                 ctl("list_parameters", Some(("vhost", vhost)), &[]),
             );
         finding.vhost = Some(vhost.clone());

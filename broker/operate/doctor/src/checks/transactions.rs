@@ -17,7 +17,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
                  and their clients wait for the commit's answer."
             ))
             .fix(
-                "Start the queue's nodes.",
+                "The queue probably lacks a majority. Start those of its nodes that are down. This \
+                 command lists them.",
                 within(
                     queue,
                     "list_queues",

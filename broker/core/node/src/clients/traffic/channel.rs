@@ -85,6 +85,11 @@ impl Tally<STATS> {
     pub fn numbers(&self, window: Option<Window>) -> Numbers {
         self.named(MessageStats::NAMES, window)
     }
+
+    /// The current values, without history.
+    pub fn stats(&self) -> MessageStats {
+        MessageStats::of(self.values())
+    }
 }
 
 /// The statistics of a channel's publishes to one exchange.
@@ -175,7 +180,7 @@ impl FlowTotals {
 
     /// The current totals, without history.
     pub fn stats(&self) -> MessageStats {
-        MessageStats::of(self.all.values())
+        self.all.stats()
     }
 
     /// The statistics per exchange.

@@ -3,6 +3,7 @@
 //! Channels add their counts at the end of each poll. An exchange gets an entry on first use, and a
 //! deleted exchange loses it at the next sample.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -19,6 +20,8 @@ const QUEUES_MAX: usize = 4096;
 const ROUTE_MAX: usize = 256;
 /// The maximum number of tracked exchanges.
 const EXCHANGES_MAX: usize = 16 * 1024;
+/// The maximum number of deleted exchanges whose unroutable messages are remembered.
+const DELETED_MAX: usize = 256;
 
 /// The messages that one exchange routed to one queue.
 #[derive(Debug, Default)]
@@ -39,6 +42,7 @@ pub struct ExchangeFlow {
     confirmed: AtomicU64,
     /// Unroutable messages, as (dropped, returned).
     unroutable: [AtomicU64; 2],
+    unroutable_series: Mutex<Series<2>>,
     /// Samples of `incoming` and `outgoing`.
     series: Mutex<Series<2>>,
     queues: Mutex<FxHashMap<QueueId, ToQueue>>,
@@ -110,8 +114,13 @@ impl ExchangeFlow {
         [&self.incoming, &self.outgoing].map(|count| count.load(Ordering::Relaxed))
     }
 
+    fn unroutable(&self) -> [u64; 2] {
+        (self.unroutable.each_ref()).map(|count| count.load(Ordering::Relaxed))
+    }
+
     fn sample(&self, look: &mut Look, exists: impl Fn(u64) -> bool) {
         self.series.lock().look(look, self.totals());
+        self.unroutable_series.lock().look(look, self.unroutable());
         let mut queues = self.queues.lock();
         queues.retain(|id, _| exists(*id));
         for queue in queues.values_mut() {
@@ -154,12 +163,16 @@ type FlowsByName = FxHashMap<(Name, Box<[u8]>), Arc<ExchangeFlow>>;
 
 /// The counters of all exchanges that were published to on this node.
 #[derive(Debug, Default)]
-pub struct ExchangeFlows(Mutex<FlowsByName>);
+pub struct ExchangeFlows {
+    existing: Mutex<FlowsByName>,
+    /// The latest deleted exchanges that had unroutable messages.
+    deleted: Mutex<VecDeque<Arc<ExchangeFlow>>>,
+}
 
 impl ExchangeFlows {
     /// Returns an exchange's counters, creating them on first use.
     pub fn of(&self, vhost: &str, name: &[u8]) -> Arc<ExchangeFlow> {
-        let mut flows = self.0.lock();
+        let mut flows = self.existing.lock();
         let key = (Name::from(vhost), Box::from(name));
         if let Some(flow) = flows.get(&key) {
             return Arc::clone(flow);
@@ -172,6 +185,7 @@ impl ExchangeFlows {
             outgoing: AtomicU64::new(0),
             confirmed: AtomicU64::new(0),
             unroutable: Default::default(),
+            unroutable_series: Mutex::default(),
             series: Mutex::default(),
             queues: Mutex::default(),
         });
@@ -183,11 +197,17 @@ impl ExchangeFlows {
 
     /// Samples all counters, and drops those of deleted exchanges and queues.
     pub fn sample(&self, look: &mut Look, topology: &Topology) {
-        let mut flows = self.0.lock();
+        let mut flows = self.existing.lock();
         flows.retain(|(vhost, name), flow| {
             let name = String::from_utf8_lossy(name);
             let exists = topology.exchange(vhost, &name).is_some();
             flow.gone.store(!exists, Ordering::Relaxed);
+            if !exists && flow.unroutable() != [0, 0] {
+                flow.sample(look, |_| false);
+                let mut deleted = self.deleted.lock();
+                deleted.push_front(Arc::clone(flow));
+                deleted.truncate(DELETED_MAX);
+            }
             exists
         });
         let exists = |id| {
@@ -203,14 +223,14 @@ impl ExchangeFlows {
     /// Reports each exchange with the counters of all its queues, and with the outcomes of its
     /// publishes.
     pub fn details(&self) -> Vec<(ExchangeReport, MessageStats)> {
-        let flows: Vec<_> = self.0.lock().values().cloned().collect();
+        let flows: Vec<_> = self.existing.lock().values().cloned().collect();
         let of = |flow: &Arc<ExchangeFlow>| {
-            let [dropped, returned] = &flow.unroutable;
+            let [dropped, returned] = flow.unroutable();
             let stats = MessageStats {
                 publish: flow.incoming.load(Ordering::Relaxed),
                 confirm: flow.confirmed.load(Ordering::Relaxed),
-                drop_unroutable: dropped.load(Ordering::Relaxed),
-                return_unroutable: returned.load(Ordering::Relaxed),
+                drop_unroutable: dropped,
+                return_unroutable: returned,
                 ..MessageStats::default()
             };
             (flow.report(Listed::All, None), stats)
@@ -218,9 +238,24 @@ impl ExchangeFlows {
         flows.iter().map(of).collect()
     }
 
+    /// The virtual host and the name of each exchange at which messages were unroutable after
+    /// `since_ms`, with the numbers of the dropped and the returned ones. A deleted exchange counts.
+    pub fn unroutable_since(&self, since_ms: u64) -> Vec<(String, String, [u64; 2])> {
+        let mut flows = Vec::from_iter(self.existing.lock().values().cloned());
+        flows.extend(self.deleted.lock().iter().cloned());
+        let of = |flow: &Arc<ExchangeFlow>| {
+            let before = flow.unroutable_series.lock().all_at(since_ms);
+            let now = flow.unroutable();
+            let counts = [0, 1].map(|at| now[at].saturating_sub(before[at]));
+            let name = String::from_utf8_lossy(&flow.name);
+            (counts != [0, 0]).then(|| (flow.vhost.to_string(), name.into_owned(), counts))
+        };
+        flows.iter().filter_map(of).collect()
+    }
+
     /// Reports the counters of the exchanges that `which` selects.
     pub fn reports(&self, which: &Exchanges, window: Option<Window>) -> Vec<ExchangeReport> {
-        let flows: Vec<_> = self.0.lock().values().cloned().collect();
+        let flows: Vec<_> = self.existing.lock().values().cloned().collect();
         let flows = flows.iter();
         match which {
             Exchanges::All => flows
