@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX};
 use leveret_config::{Config, Mechanism};
-use leveret_node::outbox::Event;
+use leveret_node::outbox::{CloseCause, Event};
 use leveret_node::session::{Lifecycle, Peer, ProtocolConnection, Reading};
 use leveret_protocol::method::{
     BasicAck, BasicCancel, BasicConsume, BasicNack, ChannelClose, ChannelCloseOk, ChannelOpen,
@@ -314,10 +314,10 @@ fn a_client_that_does_not_read_can_be_closed() {
     wire.send(1, consume("q", "tag", true));
     wire.publish(1, "q", &vec![7; 1 << 20]);
     wire.until("output", |w| w.output_len() > 1 << 20);
-    wire.connection
-        .client()
-        .outbox()
-        .push(Event::Close("the operator says so".to_owned()));
+    wire.connection.client().outbox().push(Event::Close(
+        "the operator says so".to_owned(),
+        CloseCause::Requested,
+    ));
     wire.turn();
     assert_eq!(wire.connection.lifecycle(), Lifecycle::Closing);
     wire.stuck = false;

@@ -62,11 +62,11 @@ def test_categories_have_their_own_files_and_levels(launch, tmp_path):
         visit(node, "unseen")
         with pytest.raises(pika.exceptions.ChannelClosedByBroker):
             channel_to(node.url()).basic_get("missing")
-        until(lambda: "closing channel" in node.log(), "the channel's debug line is logged")
+        until(lambda: "closing a channel" in node.log(), "the channel's warning is logged")
         ctl(node, "set_log_level", "info")
         visit(node)
         until(lambda: "visitor" in (tmp_path / "connections").read_text(), "the connection is logged")
-        assert not re.search("opened.*unseen|closing channel", (tmp_path / "connections").read_text())
+        assert not re.search("opened.*unseen|closing a channel", (tmp_path / "connections").read_text())
         assert "connection opened" not in node.log() and (tmp_path / "new/queues").exists()
 
 

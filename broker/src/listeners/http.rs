@@ -89,11 +89,12 @@ impl Endpoint {
     /// Closes the `previous` listeners and opens this endpoint's, in a task of `runtime`. Blocks.
     fn open(
         &self,
-        config: &Config,
+        node: &Node,
         runtime: &Handle,
         previous: Option<Serving>,
     ) -> Result<Serving, String> {
-        let settings = listener(config, &self.http, self.connections_max);
+        let settings = listener(node.config(), &self.http, self.connections_max);
+        let log = Arc::clone(node.base().refusal_log());
         let service = self.service.clone();
         let (sender, receiver) = std::sync::mpsc::channel();
         leveret_host::spawn_on(runtime, async move {
@@ -101,7 +102,7 @@ impl Endpoint {
                 previous.stop().await;
             }
             let open = Listeners::bind(&settings).await.map(|listeners| {
-                listeners.accept(move |accepted| {
+                listeners.logging_to(&log).accept(move |accepted| {
                     let service = service.clone();
                     async move {
                         let _slot = accepted.slot;
@@ -153,7 +154,7 @@ pub(crate) fn open(
         if endpoint.http.port.is_none() && endpoint.http.tls_port.is_none() {
             continue;
         }
-        let serving = match endpoint.open(node.config(), runtime, None) {
+        let serving = match endpoint.open(node, runtime, None) {
             Ok(serving) => Some(serving),
             // A taken default port is not fatal, so that a second broker on the host needs no
             // settings.
@@ -186,7 +187,8 @@ pub(crate) fn follow_plugins(node: &Node) -> Result<(), String> {
     let Some((listeners, plugins)) = listeners.zip(plugin_list::get()) else {
         return Ok(());
     };
-    let (config, runtime, mut result) = (node.config(), &listeners.runtime, Ok(()));
+    let runtime = &listeners.runtime;
+    let mut result = Ok(());
     let mut all = listeners.all.lock();
     for (endpoint, serving) in all.iter_mut() {
         let mut moved = endpoint.clone();
@@ -194,10 +196,10 @@ pub(crate) fn follow_plugins(node: &Node) -> Result<(), String> {
         if moved.http == endpoint.http {
             continue;
         }
-        match moved.open(config, runtime, serving.take()) {
+        match moved.open(node, runtime, serving.take()) {
             Ok(open) => (*endpoint, *serving) = (moved, Some(open)),
             Err(error) => {
-                *serving = endpoint.open(config, runtime, None).ok();
+                *serving = endpoint.open(node, runtime, None).ok();
                 result = Err(error);
             }
         }

@@ -10,6 +10,7 @@ use leveret_config::{NetConfig, Protocol, Protocols};
 use leveret_ctl::enabled_plugins::implies;
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
 use leveret_node::event_backlog::explicit_plugins;
+use leveret_node::outbox::CloseCause;
 use leveret_node::{Node, listener_of};
 use litemap::LiteMap;
 use tokio::runtime::Handle;
@@ -162,6 +163,7 @@ async fn reconcile(node: &Arc<Node>) {
             node.connections().close_where(
                 |connection| listener_of(connection.protocol()) == protocol,
                 reason,
+                CloseCause::Requested,
             );
             continue;
         };

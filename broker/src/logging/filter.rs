@@ -15,18 +15,16 @@ const MODULES: [(&str, &[&str]); 8] = [
         &[
             "leveret_node::session",
             "leveret_net::listeners",
+            "leveret_net::refusal_log",
             "leveret_net::tls::peer",
             "leveret_transport",
-            "leveret_amqp10",
             "leveret_mqtt",
-            "leveret_stomp",
-            "leveret_stream",
         ],
     ),
     (
         "channel",
         &[
-            "leveret_amqp::",
+            leveret_net::CHANNEL_LOG_TARGET,
             "leveret_node::session::channel",
             "leveret_node::session::consumer_checks",
         ],

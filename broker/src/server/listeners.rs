@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leveret_config::{PartitionHandling, Protocol};
 use leveret_net::{Listeners, Serving};
+use leveret_node::outbox::CloseCause;
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
 use crate::listeners::{admission, optional};
@@ -108,7 +109,12 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                 // Connections made for HTTP API requests stay open on a drained node.
                 let may_stay = |c: &ConnectionInfo| c.for_http && closure == Closure::Drained;
                 let must_close = |c: &ConnectionInfo| c.opened_ms >= since_ms && !may_stay(c);
-                node.connections().close_where(must_close, reason);
+                let cause = if cut_off {
+                    CloseCause::Failure
+                } else {
+                    CloseCause::Requested
+                };
+                node.connections().close_where(must_close, reason, cause);
                 if let Some(cluster) = cluster.filter(|_| cut_off) {
                     cluster.raft_groups().clients_left();
                 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use leveret_management::{LogLine, LogQuery, Peek, Reach, Shown, TraceRequest};
 use leveret_node::Node;
-use leveret_node::outbox::Event;
+use leveret_node::outbox::{CloseCause, Event};
 use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
 use leveret_stats::wire::{SentChannel, SentConnection};
@@ -147,9 +147,10 @@ pub fn nodes(node: &Node) -> Vec<NodeReport> {
 }
 
 pub(crate) fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
+    let close = Event::Close(reason.to_owned(), CloseCause::Requested);
     let found = node.connections().get(id);
     found
-        .inspect(|connection| connection.outbox.push(Event::Close(reason.to_owned())))
+        .inspect(|connection| connection.outbox.push(close))
         .is_some()
 }
 

@@ -1,4 +1,4 @@
-//! Listeners, the PROXY protocol and TLS.
+//! Listeners, the PROXY protocol, TLS, and the [log of refusals](RefusalLog).
 //!
 //! The server binds the [`Listeners`] that its [settings](leveret_config::ListenerSettings) name,
 //! and passes a handler to [`accept`](Listeners::accept). After a connection's PROXY header and TLS
@@ -20,6 +20,7 @@ mod gate;
 mod listeners;
 mod locality;
 pub mod proxy;
+mod refusal_log;
 mod stats;
 mod stream;
 pub mod tls;
@@ -31,6 +32,7 @@ pub use descriptors::{connections_at_hard_limit, for_connections as descriptors_
 pub use gate::{FailedHandshakes, Full, Gate};
 pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};
 pub use locality::Locality;
+pub use refusal_log::{CHANNEL_LOG_TARGET, Ending, RefusalLog, Refused, kind_of_reason};
 pub use stats::{ConnectionLimit, ConnectionSlot, Counters};
 pub use stream::Stream;
 pub use work_tracker::{Work, WorkTracker};

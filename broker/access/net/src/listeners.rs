@@ -18,6 +18,7 @@ use crate::bind::{BindError, listen, set_options};
 use crate::gate::Gate;
 use crate::locality::Locality;
 use crate::proxy::{self, canonical};
+use crate::refusal_log::{Ending, RefusalLog, Refused};
 use crate::stats::{ConnectionLimit, ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
 use crate::tls::{Handshakes, TlsError, TlsInfo, TlsState, info};
@@ -76,6 +77,14 @@ struct Shared {
     stats: Arc<Stats>,
     /// The limit that these listeners share with others.
     outer_limit: OnceLock<ConnectionLimit>,
+    refusal_log: OnceLock<Arc<RefusalLog>>,
+}
+
+impl Shared {
+    fn log(&self, ending: Ending, peer: SocketAddr, reason: String) {
+        let log = self.refusal_log.get_or_init(Arc::default);
+        log.report(Refused::of_peer(ending, canonical(peer), reason));
+    }
 }
 
 impl Listeners {
@@ -97,6 +106,7 @@ impl Listeners {
             gate: Gate::new(&stats, settings.net.connection_max),
             stats,
             outer_limit: OnceLock::new(),
+            refusal_log: OnceLock::new(),
         };
         Ok(Listeners::listen(Arc::new(shared)).await?)
     }
@@ -154,6 +164,13 @@ impl Listeners {
     #[must_use]
     pub fn within(self, limit: ConnectionLimit) -> Self {
         self.shared.outer_limit.get_or_init(|| limit);
+        self
+    }
+
+    /// Reports the refused sockets to a node's `log`, which sums up their repeats.
+    #[must_use]
+    pub fn logging_to(self, log: &Arc<RefusalLog>) -> Self {
+        self.shared.refusal_log.get_or_init(|| Arc::clone(log));
         self
     }
 
@@ -301,12 +318,7 @@ fn begin<H, F>(
         _ => 0,
     });
     let Some(slot) = slot.and_then(|it| it.within(shared.outer_limit.get())) else {
-        tracing::warn!(
-            %peer,
-            "connection refused because connection_max or the open-file limit is reached. Raise \
-             the limit, or find the client that leaks connections"
-        );
-        return;
+        return shared.log(Ending::Socket, peer, "too many connections".to_owned());
     };
     let (shared, handler, mut stopped) = (Arc::clone(shared), Arc::clone(handler), stopped.clone());
     leveret_host::spawn(async move {
@@ -324,11 +336,13 @@ fn begin<H, F>(
             }
             Err(failure) => {
                 shared.stats.failed.fetch_add(1, Ordering::Relaxed);
-                if !failure.is_hangup() {
+                if failure.is_hangup() {
+                    tracing::info!(%peer, "connection closed before AMQP: {failure}");
+                } else {
                     let reason = format!("{}: {failure}", canonical(peer).ip());
                     shared.gate.note_handshake(tls, Some(reason));
+                    shared.log(Ending::Handshake, peer, failure.to_string());
                 }
-                tracing::info!(%peer, "connection closed before AMQP: {failure}");
             }
         }
     });

@@ -1,11 +1,11 @@
 //! Errors, and the endpoint that each one ends.
 
 use leveret_amqp10_codec::{Malformed, Value, descriptor, encode};
-use leveret_node::session::{ClientSession, Fault, FaultCause};
+use leveret_node::session::{ClientSession, Ending, Fault, FaultCause, Refused};
 use leveret_protocol::ReplyCode;
 
 pub const DECODE_ERROR: &str = "amqp:decode-error";
-pub const FORCED: &str = "amqp:connection:forced";
+const FORCED: &str = "amqp:connection:forced";
 pub const FRAMING_ERROR: &str = "amqp:connection:framing-error";
 pub const HANDLE_IN_USE: &str = "amqp:session:handle-in-use";
 pub const ILLEGAL_STATE: &str = "amqp:illegal-state";
@@ -43,6 +43,8 @@ pub struct Error {
     pub text: String,
     /// The reply code, if the node has refused a request.
     code: Option<ReplyCode>,
+    /// The session has logged the reason.
+    is_logged: bool,
 }
 
 impl Error {
@@ -55,6 +57,7 @@ impl Error {
             condition,
             text,
             code: None,
+            is_logged: false,
         }
     }
 
@@ -72,6 +75,7 @@ impl Error {
             condition: "",
             text: String::new(),
             code: None,
+            is_logged: false,
         }
     }
 
@@ -86,8 +90,31 @@ impl Error {
 
     /// Records a refused request for `doctor`.
     pub fn note(&self, client: &ClientSession) {
-        if let Some(code) = self.code {
-            client.note_refusal(&Fault::new(code, &self.text));
+        let code = self.code.unwrap_or(ReplyCode::PreconditionFailed);
+        client.note_refusal(&Fault::new(code, &self.text));
+    }
+
+    /// Marks an error whose reason the session has logged.
+    pub fn logged(self) -> Error {
+        Error {
+            is_logged: true,
+            ..self
+        }
+    }
+
+    /// The error for the log: its condition and its text.
+    pub fn described(&self) -> String {
+        format!("{} - {}", self.condition, self.text)
+    }
+
+    /// Logs the end of the session on `channel`, or of one of its links.
+    pub fn log(&self, client: &ClientSession, ending: Ending, channel: u16, queue: Option<String>) {
+        if !self.is_logged {
+            client.log(Refused {
+                channel: Some(channel),
+                queue,
+                ..client.refused(ending, &self.described())
+            });
         }
     }
 

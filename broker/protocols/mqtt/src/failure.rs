@@ -74,7 +74,13 @@ pub(crate) struct Failure {
 impl Failure {
     /// Records a refused request for `doctor`.
     pub fn note(&self, client: &ClientSession) {
-        if let Some(code) = self.code {
+        use Reason::*;
+        let is_of_request = !matches!(
+            self.reason,
+            KeepAliveTimeout | TakenOver | ShuttingDown | AdministrativeAction | MaximumConnectTime
+        );
+        if is_of_request {
+            let code = self.code.unwrap_or(ReplyCode::PreconditionFailed);
             client.note_refusal(&Fault::new(code, self.text.as_str()));
         }
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_config::NetConfig;
 use leveret_net::Locality;
-use leveret_net::proxy::{self, V2_SIGNATURE};
+use leveret_net::proxy::{self, ProxyError, V2_SIGNATURE};
 use leveret_node::session::Peer;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -18,21 +18,16 @@ pub(super) fn has_begun(start: &[u8], peer: &Peer, net: &NetConfig) -> bool {
     has_signature && !peer.tls && !net.proxy_protocol
 }
 
-/// Reads the rest of the header that begins with `start`. Returns `None` if it is malformed.
+/// Reads the rest of the header that begins with `start`.
 pub(super) async fn read(
     start: &[u8],
     stream: &mut (impl AsyncRead + Unpin),
     peer: &mut Peer,
     net: &NetConfig,
-) -> Option<()> {
+) -> Result<(), ProxyError> {
     /// A proxy opens many connections, and the operator needs one line.
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    let header = proxy::read_header(&mut start.chain(stream)).await;
-    let header = header
-        .inspect_err(
-            |error| tracing::info!(peer = %peer.peer, "connection closed before AMQP: {error}"),
-        )
-        .ok()?;
+    let header = proxy::read_header(&mut start.chain(stream)).await?;
     let proxy = peer.peer.ip();
     peer.locality = Locality::behind_proxy(proxy, header, net);
     if !net
@@ -50,5 +45,5 @@ pub(super) async fn read(
     } else if let Some(addresses) = header {
         (peer.peer, peer.local) = addresses.seen_through(proxy);
     }
-    Some(())
+    Ok(())
 }

@@ -1,16 +1,18 @@
 //! Chooses the state machine for an accepted socket.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::Protocol;
-use leveret_net::{Accepted, Listeners, Serving};
+use leveret_net::proxy::ProxyError;
+use leveret_net::{Accepted, Ending, Listeners, Refused, Serving};
 use leveret_node::Node;
 use leveret_node::session::{Peer, ProtocolConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::probe::{OverTcp, Probe};
-use super::task::{Start, drive};
+use super::task::{HANDSHAKE_TIMEOUT, Start, drive};
 use super::{optional_proxy, websocket};
 
 /// A socket or a WebSocket.
@@ -61,6 +63,7 @@ fn connect(
 
 /// Accepts clients of `protocol` on `listeners`, and serves each in a task of the current runtime.
 pub fn accept(listeners: Listeners, node: Arc<Node>, protocol: Protocol) -> Serving {
+    let listeners = listeners.logging_to(node.base().refusal_log());
     listeners.accept(move |accepted| serve(Arc::clone(&node), accepted, protocol))
 }
 
@@ -89,13 +92,20 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
                 return Some(header);
             }
             // Boxed, so that the task of an open connection does not keep this memory.
-            Box::pin(optional_proxy::read(&header, &mut stream, &mut peer, net)).await?;
+            let read = Box::pin(optional_proxy::read(&header, &mut stream, &mut peer, net)).await;
+            if let Err(error) = read {
+                if !matches!(error, ProxyError::Io(_)) {
+                    refuse(&node, &peer, &error.to_string());
+                }
+                return None;
+            }
             read_header(&mut stream).await
         };
-        let Ok(Some(header)) = tokio::time::timeout(limit, opening).await else {
-            return;
+        start.input = match tokio::time::timeout(limit, opening).await {
+            Ok(Some(header)) => header,
+            Ok(None) => return,
+            Err(_) => return refuse(&node, &peer, HANDSHAKE_TIMEOUT),
         };
-        start.input = header;
         if !is_amqp_10(&start.input) {
             // Only AMQP 0-9-1 has a task of its own type, which calls it without indirection.
             let mut connection = Box::new(leveret_amqp::connection::Connection::new(
@@ -118,24 +128,24 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
             node.sessions().protocols(),
             &mut peer.locality,
         ));
-        match tokio::time::timeout(limit, request)
-            .await
-            .unwrap_or_else(|late| Err(late.into()))
-        {
-            Ok((socket, login)) => (Box::new(socket), login),
-            Err(error) => {
-                return tracing::info!(peer = %peer.peer, %error, "refused a WebSocket request");
+        match tokio::time::timeout(limit, request).await {
+            Ok(Ok((socket, login))) => (Box::new(socket), login),
+            Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
+                return refuse(&node, &peer, &format!("WebSocket request: {error}"));
             }
+            Ok(Err(_)) => return,
+            Err(_) => return refuse(&node, &peer, HANDSHAKE_TIMEOUT),
         }
     } else {
         (Box::new(stream), None)
     };
     if protocol == Protocol::WebAmqp {
         let left = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
-        let Ok(Some(header)) = tokio::time::timeout(left, read_header(&mut stream)).await else {
-            return;
+        start.input = match tokio::time::timeout(left, read_header(&mut stream)).await {
+            Ok(Some(header)) => header,
+            Ok(None) => return,
+            Err(_) => return refuse(&node, &peer, HANDSHAKE_TIMEOUT),
         };
-        start.input = header;
     }
     let mut connection = connect(&node, peer, protocol, &start.input, http_login);
     let client = connection.client_mut();
@@ -143,6 +153,12 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
     client.set_slot(&slot);
     client.add_facts(facts);
     drive(node, stream, Some(Probe::new()), connection, start).await;
+}
+
+/// Logs why a socket is closed before it has a session.
+fn refuse(node: &Node, peer: &Peer, reason: &str) {
+    let refused = Refused::of_peer(Ending::Handshake, peer.peer, reason);
+    node.base().refusal_log().report(refused);
 }
 
 /// Reads the protocol header.

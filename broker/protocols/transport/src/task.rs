@@ -27,6 +27,8 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::probe::Probe;
 
+/// The reason for closing a socket whose client has not logged in in time.
+pub(super) const HANDSHAKE_TIMEOUT: &str = "the client has not logged in within handshake_timeout";
 /// Bytes read from a socket at a time.
 const READ_BYTES: usize = 128 << 10;
 /// A larger frame is assembled in place. Only clients that negotiated a larger `frame_max` send
@@ -406,7 +408,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                 }
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
-                    self.hung_up(&format!("socket: {error}"));
+                    self.read_failed(&error);
                     return true;
                 }
             }
@@ -490,7 +492,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                     self.process_partial();
                 }
             }
-            Poll::Ready(Err(error)) => self.hung_up(&format!("socket: {error}")),
+            Poll::Ready(Err(error)) => self.read_failed(&error),
         }
         true
     }

@@ -8,6 +8,7 @@ use leveret_cluster::LogStore;
 use leveret_cluster::version::Version;
 use leveret_config::Config;
 use leveret_host::machine::host_name;
+use leveret_net::RefusalLog;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
@@ -49,6 +50,7 @@ pub struct Base {
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) blocker: Blocker,
     pub(crate) logins: Logins,
+    pub(crate) refusal_log: Arc<RefusalLog>,
     pub(crate) audit: leveret_audit::Trail,
     pub(crate) events: Arc<Events>,
     pub(crate) serving_state: ServingState,
@@ -224,6 +226,11 @@ impl Base {
     /// Login attempts on this node, for throttling.
     pub fn logins(&self) -> &Logins {
         &self.logins
+    }
+
+    /// The log of the connections, channels and consumers that the broker ends.
+    pub fn refusal_log(&self) -> &Arc<RefusalLog> {
+        &self.refusal_log
     }
 
     /// Whether the operator wants this node to serve clients.

@@ -36,6 +36,15 @@ const EVENTS_MAX: usize = 1024;
 /// The approximate size of the frames around a delivered body.
 const DELIVERY_OVERHEAD: usize = 160;
 
+/// Why the node closes a connection that has made no error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CloseCause {
+    /// An operator has asked for the close: by name, or with a stop, a drain or a restore.
+    Requested,
+    /// The connection has lost something that it needs. The log gets a warning.
+    Failure,
+}
+
 /// An event that the node sends to a connection.
 #[derive(Debug)]
 pub enum Event {
@@ -47,7 +56,7 @@ pub enum Event {
     /// Send `connection.blocked` with this reason, or `connection.unblocked` for `None`.
     Blocked(Option<String>),
     /// Close the connection with 320 CONNECTION_FORCED and this text.
-    Close(String),
+    Close(String, CloseCause),
     /// Report the connection's channels to an operator's query.
     Report(Sender<(OwnerId, Vec<ChannelReport>)>),
 }

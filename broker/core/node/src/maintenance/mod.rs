@@ -225,7 +225,7 @@ fn alarm_interval(base: &Base) -> Duration {
 }
 
 /// Runs the maintenance thread: follows the host's clock, compacts the pager, removes expired
-/// deduplication keys, makes dead letters give way and writes checkpoints.
+/// deduplication keys, sums up refusals, makes dead letters give way and writes checkpoints.
 fn maintain(storage: &Storage, mut reclaimer: Reclaimer, mut give_way: GiveWay, shared: &Shared) {
     let Storage { base, queues, .. } = storage;
     let mut sweeper = KeySweeper::default();
@@ -237,10 +237,12 @@ fn maintain(storage: &Storage, mut reclaimer: Reclaimer, mut give_way: GiveWay, 
         }
         storage.trim_pager();
         base.tracing().tick(base.now_ms());
+        base.refusal_log.tick();
         sweeper.run_if_due(queues);
         give_way.run();
         reclaimer.run_if_due();
         shared.await_poll(POLL_INTERVAL);
     }
+    base.refusal_log.flush();
     base.queue_time.poll(true);
 }

@@ -11,7 +11,7 @@ use leveret_topology::{
 };
 
 use crate::base::topology::settings;
-use crate::clients::outbox::{ConsumerCheck, Event};
+use crate::clients::outbox::{CloseCause, ConsumerCheck, Event};
 use crate::{Counts, FollowUp, MetadataLog};
 
 impl MetadataLog {
@@ -158,7 +158,9 @@ impl MetadataLog {
             .filter_map(|(owner, _)| self.base.connections.get(*owner))
         {
             let text = "the binding of a subscription was deleted";
-            connection.outbox.push(Event::Close(text.to_owned()));
+            connection
+                .outbox
+                .push(Event::Close(text.to_owned(), CloseCause::Failure));
         }
     }
 
@@ -219,9 +221,10 @@ impl MetadataLog {
                 .connection_closed
                 .and_then(|id| self.base.connections.get(id))
             {
-                displaced
-                    .outbox
-                    .push(Event::Close(SESSION_TAKEN_OVER.to_owned()));
+                displaced.outbox.push(Event::Close(
+                    SESSION_TAKEN_OVER.to_owned(),
+                    CloseCause::Failure,
+                ));
             }
         }
         match command {
@@ -233,6 +236,7 @@ impl MetadataLog {
             self.base.connections.close_where(
                 |c| c.vhost == *vhost,
                 &format!("vhost '{vhost}' is being restored from a backup"),
+                CloseCause::Requested,
             );
         }
         if let Some(vhost) = &outcome.vhost_deleted
@@ -244,14 +248,17 @@ impl MetadataLog {
                     "vhost '{vhost}' is {}",
                     leveret_topology::wording::either("deleted", "down")
                 ),
+                CloseCause::Failure,
             );
         }
         if let Some(user) = &outcome.user_deleted
             && self.base.connections.in_use(user, "").of_user > 0
         {
-            self.base
-                .connections
-                .close_where(|c| c.user == *user, &format!("user '{user}' is deleted"));
+            self.base.connections.close_where(
+                |c| c.user == *user,
+                &format!("user '{user}' is deleted"),
+                CloseCause::Failure,
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use super::{ClientSession, Fault};
+use super::{ClientSession, Ending, Fault, Refused};
 use crate::clients::outbox::ConsumerCheck;
 
 /// Checks are scheduled for multiples of this uptime, which bounds their rate.
@@ -120,9 +120,9 @@ impl ClientSession {
     /// Logs a consumer timeout that ends a channel or a consumer, and returns RabbitMQ's error.
     pub(super) fn timeout_fault(
         &self,
+        ending: Ending,
         holder: &HolderNames,
         channel: u16,
-        tag: u64,
         timeout_ms: u64,
     ) -> Fault {
         let text = format!(
@@ -130,16 +130,12 @@ impl ClientSession {
              {timeout_ms} ms. This timeout value can be configured, see consumers doc guide \
              to learn more"
         );
-        tracing::warn!(
-            connection = self.log_name(),
-            vhost = self.principal().vhost.as_str(),
-            user = self.principal().user.as_str(),
-            client = self.client_name(),
-            queue = holder.queue.as_deref(),
-            consumer_tag = holder.consumer_tag.as_deref(),
-            tag,
-            "{text}"
-        );
+        self.log(Refused {
+            channel: Some(channel),
+            queue: holder.queue.as_ref().map(ToString::to_string),
+            consumer_tag: holder.consumer_tag.clone(),
+            ..self.refused(ending, &text)
+        });
         Fault::precondition(text)
     }
 }

@@ -414,6 +414,9 @@ impl ClientSession {
     ) -> Result<(u64, Option<Location>), Fault> {
         self.await_metadata()?;
         let deleted = self.delete(name.clone(), if_empty, if_unused);
+        if deleted.as_ref().err().is_none_or(|fault| fault.waits) {
+            self.note_deletion(name);
+        }
         self.audit(Discard::Delete, name, deleted.as_ref().map(|it| it.0));
         deleted
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::fault::CREDENTIAL_EXPIRED;
 use super::{ClientSession, Fault, Peer};
-use crate::clients::outbox::Event;
+use crate::clients::outbox::{CloseCause, Event};
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
 
 /// The state of a connection on a node with external backends.
@@ -176,7 +176,12 @@ impl ClientSession {
             return;
         };
         let outbox = Arc::clone(&self.outbox);
-        let close = move || outbox.push(Event::Close(CREDENTIAL_EXPIRED.to_owned()));
+        let close = move || {
+            outbox.push(Event::Close(
+                CREDENTIAL_EXPIRED.to_owned(),
+                CloseCause::Failure,
+            ))
+        };
         let left = external.identity.as_ref().and_then(|it| it.time_left());
         external.expiry = left.map(|left| external.auth.after(left, close));
     }

@@ -8,9 +8,10 @@ use leveret_protocol::ReplyCode;
 use leveret_stats::{ProtocolName, Turn};
 use leveret_topology::{Actor, GUEST, INTERNAL_USER, Name, Topology};
 
-use super::{ClientSession, Fault, RefusedStep, events};
+use super::{ClientSession, Ending, Fault, RefusedStep, events};
 use crate::clients::connections::{Fact, Traffic, listener_of};
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
+use crate::metadata::restore_hold::check_not_held;
 use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
@@ -250,7 +251,7 @@ impl ClientSession {
                 .tried(protocol.family(), peer.peer.ip(), &user, error.is_none());
         }
         self.principal.impersonator = outcome.map_err(|why| {
-            tracing::warn!(connection = peer.name(), mechanism, "login refused: {why}");
+            self.log_last(self.refused(Ending::Login, &format!("{why} (mechanism {mechanism})")));
             let text = format!(
                 "Login was refused using authentication mechanism {mechanism}. For details see \
                  the broker logfile."
@@ -417,6 +418,15 @@ impl ClientSession {
         });
         let admitted = self.admit(&info);
         let fault = admitted.as_ref().err().map(OpenError::fault);
+        if let Some(fault) = fault.filter(|fault| !fault.waits) {
+            // Some protocols tell their clients less than this.
+            let mut refused = self.refused(Ending::Handshake, &fault.text);
+            refused.client = (negotiated.client_name.or(negotiated.client_id)).map(str::to_owned);
+            // An operator's restore keeps the clients out on purpose.
+            let is_held = check_not_held(&self.base.topology(), &vhost).is_err();
+            refused.is_routine = info.for_http || is_held;
+            self.log_last(refused);
+        }
         if !info.for_http && !fault.is_some_and(|it| it.waits) {
             let refusal = fault.map(|it| it.text.as_str());
             self.note_outcome(RefusedStep::Open, (info.peer.ip(), &user, &vhost), refusal);
@@ -488,7 +498,7 @@ impl ClientSession {
         let (topology, connections) = (self.base.topology(), self.base.connections());
         // The virtual host or a stored user may have been deleted since a backend's decision.
         may_enter(self, &topology).map_err(|refusal| denied(refusal.into()))?;
-        crate::metadata::restore_hold::check_not_held(&topology, vhost)?;
+        check_not_held(&topology, vhost)?;
         let tenant = self.tenant(&topology, info);
         connections.insert_if(Arc::clone(info), |tally| {
             let open = tally.of(user, vhost) + elsewhere;

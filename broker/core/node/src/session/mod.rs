@@ -30,6 +30,7 @@ mod deliveries;
 pub mod driver;
 mod durability;
 mod encoder;
+mod endings;
 mod events;
 mod external;
 mod fault;
@@ -99,6 +100,7 @@ pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
 pub use encoder::{Content, Encoder, Outgoing, Recipient};
 pub use fault::{Fault, FaultCause};
 pub use holds::Holds;
+pub use leveret_net::{Ending, Refused};
 pub use login::{Credentials, Negotiated, OpenError, Peer};
 pub use output::Output;
 pub use parts::Sessions;
@@ -235,6 +237,7 @@ pub struct ClientSession {
     is_pause_logged: bool,
     /// All publishes of the latest batch were nacked.
     is_nacked: bool,
+    endings: endings::Endings,
     waits: holds::Waits,
     /// The batch has acks for deliveries that a stream filter excluded, or that have waited for
     /// their lease.
@@ -341,6 +344,7 @@ impl ClientSession {
             checks: Default::default(),
             is_pause_logged: false,
             is_nacked: false,
+            endings: Default::default(),
             waits: Default::default(),
             has_filtered: false,
             withheld: Default::default(),

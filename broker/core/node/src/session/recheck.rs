@@ -11,7 +11,7 @@ use leveret_topology::{Actor, ExternalPermissions, Permission, Refusal, Resource
 use rustc_hash::FxHashMap;
 
 use super::channels::each;
-use super::{Channels, ClientSession, Fault, SessionChannel};
+use super::{Channels, ClientSession, Ending, Fault, Refused, SessionChannel};
 
 /// The progress of a connection's latest recheck.
 #[derive(Debug, Default)]
@@ -157,15 +157,11 @@ impl ClientSession {
     ) -> Vec<(u16, Fault)> {
         let report = |(channel, refusal): (u16, Refusal)| {
             let fault = Fault::from(refusal);
-            tracing::warn!(
-                connection = self.log_name(),
-                vhost = self.principal().vhost.as_str(),
-                user = self.principal().user.as_str(),
-                channel,
-                reason = ?fault.text,
-                "closing a channel whose consumer has lost its permission; its unacknowledged \
-                 messages are requeued"
-            );
+            let reason = format!("its consumer has lost a permission: {}", fault.text);
+            self.log(Refused {
+                channel: Some(channel),
+                ..self.refused(Ending::Channel, &reason)
+            });
             (channel, fault)
         };
         refused.into_iter().map(report).collect()

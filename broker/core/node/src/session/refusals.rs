@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use leveret_net::kind_of_reason;
 use leveret_protocol::ReplyCode;
 use parking_lot::Mutex;
 
@@ -10,6 +11,8 @@ use super::{ClientSession, Fault, Sessions};
 
 /// Limit on the remembered runs. The one that ended first makes room.
 const RUNS_MAX: usize = 128;
+/// Limit on the runs of one host and step, so that one client cannot displace those of the others.
+const HOST_RUNS_MAX: usize = 32;
 /// Limit on the characters of a text that a client can choose.
 const CHARS_MAX: usize = 255;
 /// A longer pause ends a run. oslo.messaging retries at least every 30 s.
@@ -39,6 +42,8 @@ pub struct RefusedClient {
     pub user: String,
     /// The virtual host; empty for a login.
     pub vhost: String,
+    /// The [kind](kind_of_reason) of a refused request; empty for the other steps.
+    kind: String,
 }
 
 /// Refusals in a row. A successful login, opening or publish ends the run of its step.
@@ -66,8 +71,12 @@ impl Refusals {
         let mut runs = self.0.lock();
         let earlier = runs.remove(&client);
         let Some(reason) = refusal else { return };
-        if runs.len() >= RUNS_MAX
-            && let Some(oldest) = runs.keys().min_by_key(|it| runs[*it].last_ms).cloned()
+        let is_alike =
+            |other: &&RefusedClient| (other.host, other.step) == (client.host, client.step);
+        let is_host_full = runs.keys().filter(is_alike).count() >= HOST_RUNS_MAX;
+        let displaced = runs.keys().filter(|other| !is_host_full || is_alike(other));
+        if (is_host_full || runs.len() >= RUNS_MAX)
+            && let Some(oldest) = displaced.min_by_key(|other| runs[*other].last_ms).cloned()
         {
             runs.remove(&oldest);
         }
@@ -128,11 +137,13 @@ impl ClientSession {
         refusal: Option<&str>,
     ) {
         let (user, vhost) = (bounded(user), bounded(vhost));
+        let request = refusal.filter(|_| matches!(step, RefusedStep::Request(_)));
         let client = RefusedClient {
             step,
             host,
             user,
             vhost,
+            kind: request.map(kind_of_reason).unwrap_or_default(),
         };
         self.parts
             .refusals
@@ -153,6 +164,7 @@ mod tests {
                 host: IpAddr::from([127, 0, 0, 1]),
                 user: user.to_string(),
                 vhost: String::new(),
+                kind: String::new(),
             };
             refusals.note(client.clone(), refusal, now_ms);
             refusals.0.lock().get(&client).map(|run| run.count)
@@ -161,6 +173,6 @@ mod tests {
         assert_eq!(counts, [Some(1), Some(2), Some(1)]);
         assert_eq!(note(0, None, 0), None);
         assert!((0..1000).all(|user| note(user, Some("no"), user) == Some(1)));
-        assert_eq!(refusals.0.lock().len(), RUNS_MAX);
+        assert_eq!(refusals.0.lock().len(), HOST_RUNS_MAX);
     }
 }

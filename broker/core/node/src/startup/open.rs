@@ -186,6 +186,7 @@ pub(super) fn open(
         exchange_flows: Default::default(),
         has_seen_rabbitmq_43_queue: Default::default(),
         logins: Default::default(),
+        refusal_log: Arc::default(),
         serving_state: Default::default(),
         scheduler: Arc::default(),
         timer: Notify::new(),

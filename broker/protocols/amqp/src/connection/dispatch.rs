@@ -1,7 +1,7 @@
 //! Parses input into frames and dispatches them to the handshake, the connection or a channel.
 
 use leveret_node::session::driver::{Parsed, RESERVED_BYTES_MIN};
-use leveret_node::session::{Fault, ProtocolConnection, Publish, generations};
+use leveret_node::session::{Ending, Fault, Publish, Refused, generations};
 use leveret_protocol::content::ContentHeaderRef;
 use leveret_protocol::frame::{
     BODY, FRAME_HEAD, HEADER, METHOD, unexpected_frame_text, unknown_frame_text,
@@ -14,7 +14,7 @@ use leveret_protocol::{
     BasicPublishRef, FrameKind, FrameRef, Method, MethodError, ReplyCode, parse_frame,
 };
 
-use super::{Connection, Phase};
+use super::{Connection, Phase, described};
 use crate::channel::Channel;
 
 /// The fan-out that a frame counts as if it was routed to find it exempt from `max-bytes`. A read
@@ -171,12 +171,13 @@ impl Connection {
     /// Closes the connection after a framing error.
     fn refuse_frame(&mut self, fault: Fault) {
         if self.is_open() {
+            self.core.client.note_refusal(&fault);
             self.flush();
             self.close(fault, 0, 0);
             // The start of the next frame is unknown.
             self.discards_input = true;
         } else {
-            self.abort("malformed frame in the handshake");
+            self.refuse_handshake("malformed frame in the handshake");
         }
     }
 
@@ -184,18 +185,26 @@ impl Connection {
     fn fail(&mut self, number: u16, failed: Failed) {
         let (class_id, method_id) = failed.id;
         // A passive exchange.declare or queue.declare only asks whether the object exists.
-        if failed.fault.code != ReplyCode::NotFound || !matches!(failed.id, (40 | 50, 10)) {
+        let is_probe =
+            failed.fault.code == ReplyCode::NotFound && matches!(failed.id, (40 | 50, 10));
+        if !is_probe {
             self.core.client.note_refusal(&failed.fault);
         }
         if failed.fault.hard || number == 0 {
             self.flush();
             self.close(failed.fault, class_id, method_id);
         } else {
+            let client = &self.core.client;
+            client.log(Refused {
+                is_routine: is_probe,
+                channel: Some(number),
+                ..client.refused(Ending::Channel, &described(&failed.fault))
+            });
             self.close_channel(number, &failed.fault, class_id, method_id);
         }
     }
 
-    /// Sends channel.close with an error and waits for close-ok.
+    /// Sends channel.close with an error and waits for close-ok. The caller logs the reason.
     pub(super) fn close_channel(
         &mut self,
         number: u16,
@@ -209,7 +218,6 @@ impl Connection {
             return;
         };
         let text = fault.code.text(&fault.text);
-        tracing::debug!(channel = number, %text, "closing channel");
         channel.release(&mut self.core);
         channel.set_closing();
         self.flush();
@@ -238,7 +246,7 @@ impl Connection {
             return self.connection_frame(frame).map(|()| 0);
         }
         if self.phase != Phase::Running {
-            self.abort("frame on a channel before the connection was open");
+            self.refuse_handshake("frame on a channel before the connection was open");
             return Ok(0);
         }
         let number = usize::from(frame.channel);
@@ -277,7 +285,7 @@ impl Connection {
             (_, false) => Fault::hard(ReplyCode::FrameError, unknown_frame_text(frame)),
         };
         if self.phase != Phase::Running {
-            self.abort("malformed heartbeat in the handshake");
+            self.refuse_handshake("malformed heartbeat in the handshake");
             return Ok(());
         }
         Err(Failed::plain(fault))
@@ -500,7 +508,7 @@ impl Connection {
     fn connection_frame(&mut self, frame: &FrameRef<'_>) -> Result<(), Failed> {
         if frame.kind != FrameKind::Method {
             if self.phase != Phase::Running {
-                self.abort("content in the handshake");
+                self.refuse_handshake("content in the handshake");
                 return Ok(());
             }
             let text = unexpected_frame_text(frame);
@@ -510,7 +518,7 @@ impl Connection {
             Ok(method) => method,
             Err(error) if self.phase == Phase::Running => return Err(decode_failure(frame, error)),
             Err(error) => {
-                self.abort(&format!("malformed method in the handshake: {error}"));
+                self.refuse_handshake(&format!("malformed method in the handshake: {error}"));
                 return Ok(());
             }
         };

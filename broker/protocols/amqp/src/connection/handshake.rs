@@ -6,7 +6,7 @@
 
 use leveret_config::Mechanism;
 use leveret_node::session::driver::Parsed;
-use leveret_node::session::{ClientSession, Credentials, Fault, Negotiated, ProtocolConnection};
+use leveret_node::session::{ClientSession, Credentials, Fault, Negotiated};
 use leveret_protocol::content::CONTENT_HEADER_HEAD;
 use leveret_protocol::frame::{FRAME_OVERHEAD, PROTOCOL_HEADER, parse_protocol_header};
 use leveret_protocol::method::{
@@ -16,6 +16,9 @@ use leveret_protocol::method::{
 use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
 
 use super::{Connection, Phase};
+
+/// The header with which a load balancer's health check asks for the broker's version of AMQP.
+const VERSION_QUERY: &[u8] = b"AMQP\0\0\0\0";
 
 /// The frame size during the handshake if a token may be sent and none is configured.
 const TOKEN_FRAME_BYTES: u32 = 128 << 10;
@@ -65,6 +68,14 @@ impl Connection {
                 Parsed::Consumed(PROTOCOL_HEADER.len())
             }
             Err(_) => {
+                if !bytes.starts_with(VERSION_QUERY) {
+                    let start = bytes.get(..PROTOCOL_HEADER.len()).unwrap_or(bytes);
+                    let reason = format!(
+                        "the client sent '{}', which is no protocol header of AMQP 0-9-1 or 1.0",
+                        start.escape_ascii()
+                    );
+                    self.core.client.log_close(&reason, None);
+                }
                 self.core.out.extend_from_slice(&PROTOCOL_HEADER);
                 self.phase = Phase::Closed;
                 Parsed::Consumed(bytes.len())
@@ -137,7 +148,9 @@ impl Connection {
             (Phase::Start, Method::ConnectionSecureOk(m)) => self.secure_ok(&m),
             (Phase::Tune, Method::ConnectionTuneOk(m)) => self.tune_ok(&m),
             (Phase::Open, Method::ConnectionOpen(m)) => return self.open(&m),
-            (_, other) => self.abort(&format!("unexpected {} in the handshake", other.name())),
+            (_, other) => {
+                self.refuse_handshake(&format!("unexpected {} in the handshake", other.name()))
+            }
         }
         Ok(())
     }
@@ -167,11 +180,11 @@ impl Connection {
         handshake.client_properties = properties.to_string().into();
         let wanted = m.mechanism.to_string_lossy().into_owned();
         let Some(mechanism) = self.mechanisms().find(|known| known.name() == wanted) else {
-            self.abort(&format!("unsupported SASL mechanism '{wanted}'"));
+            self.refuse_handshake(&format!("unsupported SASL mechanism '{wanted}'"));
             return Ok(());
         };
         let Some(credentials) = Credentials::from_sasl(mechanism, &m.response) else {
-            self.abort("malformed SASL response");
+            self.refuse_handshake("malformed SASL response");
             return Ok(());
         };
         match self.core.client.log_in(mechanism.name(), credentials) {
@@ -184,7 +197,7 @@ impl Connection {
 
     /// No supported mechanism has a second step.
     fn secure_ok(&mut self, _: &ConnectionSecureOk) {
-        self.abort("unexpected connection.secure-ok");
+        self.refuse_handshake("unexpected connection.secure-ok");
     }
 
     fn tune(&mut self) {
@@ -206,7 +219,7 @@ impl Connection {
             .as_ref()
             .is_some_and(|h| h.has_capability("authentication_failure_close"));
         if !wants_close {
-            return self.abort("login refused");
+            return self.refuse_handshake("login refused");
         }
         self.core.send(
             0,
@@ -227,10 +240,10 @@ impl Connection {
         if !within(m.frame_max, limits.frame_max)
             || (m.frame_max != 0 && m.frame_max < leveret_protocol::frame::FRAME_MIN_SIZE)
         {
-            return self.abort("frame_max out of bounds in connection.tune-ok");
+            return self.refuse_handshake("frame_max out of bounds in connection.tune-ok");
         }
         if !within(u32::from(m.channel_max), u32::from(limits.channel_max)) {
-            return self.abort("channel_max out of bounds in connection.tune-ok");
+            return self.refuse_handshake("channel_max out of bounds in connection.tune-ok");
         }
         self.core.frame_max = m.frame_max;
         self.channel_max = m.channel_max;

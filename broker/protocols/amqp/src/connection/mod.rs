@@ -15,10 +15,10 @@ use leveret_node::session::{
     ClientSession, Fault, Peer, ProtocolConnection, SessionChannel, Sessions, WriteProgress,
     generations,
 };
+use leveret_protocol::ShortStr;
 use leveret_protocol::method::{
     ConnectionBlocked, ConnectionClose, ConnectionCloseOk, ConnectionUnblocked,
 };
-use leveret_protocol::{ReplyCode, ShortStr};
 use leveret_topology::Name;
 
 use crate::channel::Channel;
@@ -31,6 +31,11 @@ pub const OUTPUT_BYTES_MAX: usize = WriteProgress::BACKLOG_BYTES_MAX;
 /// Converts a short string from the wire to a name, replacing invalid UTF-8.
 pub fn name(text: &ShortStr) -> Name {
     Name::from(text.to_string_lossy().as_ref())
+}
+
+/// A fault for the log. The reply text that the client gets is cut at 255 bytes.
+fn described(fault: &Fault) -> String {
+    format!("{} - {}", fault.code.name(), fault.text)
 }
 
 /// The lifecycle state of a connection.
@@ -148,16 +153,19 @@ impl Connection {
         }
     }
 
+    /// Closes the socket without a reply, because of an error in the handshake.
+    fn refuse_handshake(&mut self, reason: &str) {
+        self.core.client.log_close(reason, None);
+        self.abort(reason);
+    }
+
     /// Sends connection.close with an error and waits for close-ok.
     fn close(&mut self, fault: Fault, class_id: u16, method_id: u16) {
         if matches!(self.phase, Phase::Closing | Phase::Closed) {
             return;
         }
         let text = fault.code.text(&fault.text);
-        let is_forced = fault.code == ReplyCode::ConnectionForced;
-        self.core
-            .client
-            .log_close(self.lifecycle(), is_forced, None, &text.to_string_lossy());
+        self.core.client.log_close(&described(&fault), None);
         self.core.send_waiting_returns(0..=u16::MAX);
         self.release();
         let close = ConnectionClose {

@@ -24,7 +24,9 @@ impl Connection {
             Ok(Some(frame)) => frame,
             Ok(None) => return Parsed::Incomplete,
             Err(malformed) => {
-                self.close(&Error::connection(FRAMING_ERROR, malformed.0));
+                let error = Error::connection(FRAMING_ERROR, malformed.0);
+                error.note(&self.client);
+                self.close(&error);
                 // The client's close cannot be found in the further input.
                 self.phase = Phase::Closed;
                 return Parsed::Consumed(input.len());

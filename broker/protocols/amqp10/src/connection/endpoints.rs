@@ -2,7 +2,7 @@
 
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Uint, Ushort};
 use leveret_amqp10_codec::descriptor::{BEGIN, DETACH, END};
-use leveret_node::session::{Fault, SessionChannel};
+use leveret_node::session::{Ending, Fault, SessionChannel};
 use leveret_topology::QueueInfo;
 
 use super::{Connection, channel_of};
@@ -83,7 +83,7 @@ impl Connection {
 
     /// Ends a session with an error.
     pub(super) fn end_session(&mut self, channel: u16, error: &Error) {
-        tracing::debug!(channel, text = ?error.text, "ending a session");
+        error.log(&self.client, Ending::Channel, channel, None);
         self.flush();
         self.release_session(channel);
         if self
@@ -95,10 +95,10 @@ impl Connection {
         }
     }
 
-    /// Ends the sessions of the channels with these numbers.
+    /// Ends the sessions of the channels with these numbers. The log has the reasons.
     pub(super) fn end_sessions(&mut self, failed: Vec<(u16, Fault)>) {
         for (number, fault) in failed {
-            self.end_session(number - 1, &fault.into());
+            self.end_session(number - 1, &Error::from(fault).logged());
         }
     }
 
@@ -161,7 +161,9 @@ impl Connection {
         error: &Error,
         tag: Option<&[u8]>,
     ) {
-        tracing::debug!(channel, handle, text = ?error.text, "detaching a link");
+        let link = self.incoming(channel, handle);
+        let queue = link.and_then(|link| Some(link.queue.as_ref()?.name.to_string()));
+        error.log(&self.client, Ending::Link, channel, queue);
         self.flush();
         self.release_link(channel, handle, Link::Detached);
         let error = tag.map_or_else(|| error.encode(), |tag| error.encode_for(tag));
@@ -237,7 +239,7 @@ impl Connection {
             let error = reason.unwrap_or_else(|| Error::link(RESOURCE_DELETED, text));
             // The detach would requeue the pre-settled deliveries that were just sent.
             self.acknowledge_presettled();
-            self.detach_link(number - 1, handle, &error);
+            self.detach_link(number - 1, handle, &error.logged());
         }
     }
 }

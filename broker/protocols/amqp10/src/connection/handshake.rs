@@ -9,13 +9,11 @@ use leveret_amqp10_codec::message::table::to_table;
 use leveret_amqp10_codec::{AMQP_HEADER, SASL_HEADER};
 use leveret_config::Mechanism;
 use leveret_node::session::driver::Parsed;
-use leveret_node::session::{
-    ClientSession, Credentials, Heartbeats, Negotiated, ProtocolConnection,
-};
+use leveret_node::session::{ClientSession, Credentials, Heartbeats, Negotiated};
 use leveret_topology::{Name, RABBITMQ_4_VERSION, arguments_to_json};
 
 use super::{Connection, Phase};
-use crate::error::{Error, FORCED, INVALID_FIELD, NOT_ALLOWED, Result, UNAUTHORIZED};
+use crate::error::{Error, INVALID_FIELD, NOT_ALLOWED, Result, UNAUTHORIZED};
 
 /// The smallest maximum frame size that the standard allows.
 const FRAME_BYTES_MIN: u32 = 512;
@@ -59,7 +57,7 @@ impl Connection {
         self.wire.output.buffer().extend_from_slice(&expected);
         if *header != expected {
             let text = "unexpected protocol header; an AMQP 1.0 client must use SASL";
-            self.client.log_close(self.lifecycle(), false, None, text);
+            self.client.log_close(text, None);
             self.phase = Phase::Closed;
         } else if self.phase == Phase::SaslHeader {
             let mechanisms = encode::array(SYMBOL, &self.mechanisms());
@@ -209,12 +207,7 @@ impl Connection {
         match self.phase {
             Phase::Closing | Phase::Closed => return,
             Phase::Finishing => return self.finish_close(),
-            _ => self.client.log_close(
-                self.lifecycle(),
-                error.condition == FORCED,
-                None,
-                &error.text,
-            ),
+            _ => self.client.log_close(&error.described(), None),
         }
         self.release();
         match self.phase {

@@ -218,7 +218,7 @@ impl ClientProtocol for Connection {
             Notice::ConsumerFailed(handle, fault) => {
                 self.consumer_cancelled(handle, Some(fault.into()))
             }
-            Notice::ChannelFailed(number, fault) => self.end_session(number - 1, &fault.into()),
+            Notice::ChannelFailed(number, fault) => self.end_sessions(vec![(number, fault)]),
             Notice::Close(fault) => self.close(&fault.into()),
             Notice::NoQuorum => self.finish_close(),
             Notice::HeartbeatDue => self.wire.output.buffer().extend_from_slice(&HEARTBEAT),

@@ -272,16 +272,11 @@ impl Connection {
         failure.note(&self.client);
         self.accept_early();
         let text = &failure.text;
-        let is_forced = matches!(
-            failure.reason,
-            Reason::KeepAliveTimeout
-                | Reason::TakenOver
-                | Reason::ShuttingDown
-                | Reason::AdministrativeAction
-        );
         let client_id = &self.sender.subscriptions.client_id;
-        self.client
-            .log_close(self.lifecycle, is_forced, Some(client_id), text);
+        // A client that has sent DISCONNECT expects the end.
+        if self.lifecycle != Lifecycle::Finishing {
+            self.client.log_close(text, Some(client_id));
+        }
         let mut list = Vec::new();
         let fits = text.len() + 16 <= self.sender.deliveries.packet_bytes_max;
         if let Some(text) = wire::as_text(text.as_bytes()).filter(|_| fits) {

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use leveret_node::session;
+use leveret_node::session::Ending;
 use leveret_topology::{Name, RetainedLimits, StoredMessage};
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -61,7 +62,6 @@ pub(super) struct Publishing {
     retained_again: FxHashSet<u64>,
     has_logged_limit: bool,
     has_logged_withheld: bool,
-    has_logged_refusal: bool,
 }
 
 impl Publishing {
@@ -256,17 +256,8 @@ impl Connection {
         if failure.reason != Reason::NotAuthorized || disconnects {
             return Err(failure);
         }
-        if !std::mem::replace(&mut self.publishing.has_logged_refusal, true) {
-            tracing::warn!(
-                connection = self.client.log_name(),
-                vhost = self.client.principal().vhost.as_str(),
-                user = self.client.principal().user.as_str(),
-                client_id = self.client.principal().client_id.as_deref(),
-                text = ?failure.text,
-                "refused a publish or subscription of an MQTT client, which stays connected; a \
-                 refused message is lost. Check the user's permissions"
-            );
-        }
+        self.client
+            .log(self.client.refused(Ending::Request, &failure.text));
         failure.note(&self.client);
         Ok(failure.reason)
     }

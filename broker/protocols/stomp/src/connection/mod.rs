@@ -15,7 +15,6 @@ use leveret_node::session::driver::{
 use leveret_node::session::{
     ClientSession, Fault, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
 };
-use leveret_protocol::ReplyCode;
 
 use crate::error::{Error, Result, fatal, shown};
 use crate::frame::{Frame, padding};
@@ -172,9 +171,11 @@ impl Connection {
             return;
         }
         self.flush();
-        let mut is_forced = false;
+        if let Some(Error::Fatal(message, detail)) = &error {
+            let text = format!("{message}: {}", detail.trim_end());
+            self.client.note_refusal(&Fault::precondition(text));
+        }
         if let Some(Error::Refused(fault)) = &error {
-            is_forced = fault.code == ReplyCode::ConnectionForced;
             self.client.note_refusal(fault);
             error = Some(fatal(
                 &fault.code.name().to_lowercase(),
@@ -188,8 +189,7 @@ impl Connection {
         }
         if let Some(Error::Fatal(message, detail)) = error {
             let text = format!("{message}: {}", detail.trim_end());
-            self.client
-                .log_close(self.lifecycle, is_forced, None, &text);
+            self.client.log_close(&text, None);
             self.writer.error(
                 &message,
                 &detail,

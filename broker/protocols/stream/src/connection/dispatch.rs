@@ -1,16 +1,13 @@
 //! Passes each frame to its handler, and answers requests.
 
-use leveret_node::session::Lifecycle;
 use leveret_node::session::driver::ClientProtocol;
+use leveret_node::session::{Ending, Fault, Lifecycle};
 use leveret_protocol::ReplyCode;
 use leveret_stream_codec::{ClientFrame, Code, Key, Request, Response, ResponseBody, ServerFrame};
 
 use super::Connection;
 use super::subscribe::start_of;
 use crate::error::{Error, Result, code_of};
-
-/// The shortest time between two logged refusals of one connection, which stays open after them.
-const LOG_INTERVAL_MS: u64 = 1000;
 
 pub(super) fn unexpected_frame() -> Error {
     Error::Fatal(
@@ -53,11 +50,17 @@ impl Connection {
     /// Acts on the result of a frame that has ended.
     pub(super) fn conclude(&mut self, result: Result) {
         match result {
-            Err(Error::Fatal(code, reason)) => self.close_with(code, &reason),
+            Err(Error::Fatal(code, reason)) => self.refuse_frame(code, &reason),
             // The frame has no response that could carry the code.
             Err(error) => _ = self.report(&error),
             Ok(()) => {}
         }
+    }
+
+    /// Ends the connection because of a frame that its client has sent.
+    pub(super) fn refuse_frame(&mut self, code: Code, reason: &str) {
+        self.client.note_refusal(&Fault::precondition(reason));
+        self.close_with(code, reason);
     }
 
     fn respond(&mut self, correlation: u32, request: Request<'_>) -> Result {
@@ -85,7 +88,7 @@ impl Connection {
             body,
         }));
         match (key, error) {
-            (_, Some(Error::Fatal(_, reason))) => self.end(false, &reason),
+            (_, Some(Error::Fatal(_, reason))) => self.end(&reason),
             (Key::CLOSE, None) => self.terminate(),
             (Key::SASL_AUTHENTICATE, None) if !is_open => self.propose_tune(),
             _ => {}
@@ -144,15 +147,8 @@ impl Connection {
             && !self.frame.is_given_up
         {
             self.client.note_refusal(fault);
-            if self.client.polled_ms() >= self.quiet_until_ms {
-                self.quiet_until_ms = self.client.polled_ms() + LOG_INTERVAL_MS;
-                tracing::warn!(
-                    connection = self.client.log_name(),
-                    user = self.client.principal().user.as_str(),
-                    reason = ?fault.text,
-                    "refused a command of a stream client; its connection stays open"
-                );
-            }
+            self.client
+                .log(self.client.refused(Ending::Request, &fault.text));
         }
         code
     }

@@ -122,8 +122,8 @@ impl Connection {
         let reader = start
             .map(|start| self.open_reader(id, &stream, start))
             .transpose();
-        if let Err(Error::Refused(_)) = reader {
-            self.end_stream(&stream);
+        if let Err(Error::Refused(fault)) = &reader {
+            self.fail_stream(&stream, &fault.text);
         }
         let started = reader?.zip(start);
         if let Some(subscription) = self.subscriptions.get_mut(&id)
@@ -164,10 +164,7 @@ impl Connection {
             .values()
             .filter_map(|subscription| subscription.member.as_ref()?.unanswered);
         if unanswered.any(|(_, deadline_ms)| deadline_ms <= self.client.polled_ms()) {
-            self.end(
-                false,
-                "the client has not answered a ConsumerUpdate within 60 seconds",
-            );
+            self.end("the client has not answered a ConsumerUpdate within 60 seconds");
         }
     }
 }

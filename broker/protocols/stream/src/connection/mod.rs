@@ -23,7 +23,8 @@ use leveret_node::session::driver::{
     ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Skimmed, Status,
 };
 use leveret_node::session::{
-    ClientSession, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
+    ClientSession, Ending, Heartbeats, Lifecycle, Peer, Refused, SessionChannel, Sessions,
+    generations,
 };
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
@@ -70,8 +71,6 @@ pub struct Connection {
     last_correlation: u32,
     /// The version of the metadata at which all streams in use existed.
     checked_version: Option<u64>,
-    /// No refusal is logged before this time.
-    quiet_until_ms: u64,
 }
 
 /// How far a frame has been handled.
@@ -115,7 +114,6 @@ impl Connection {
             next_subscription: 0,
             last_correlation: 0,
             checked_version: None,
-            quiet_until_ms: 0,
         }
     }
 
@@ -186,9 +184,18 @@ impl Connection {
                 .used_streams()
                 .filter(|stream| self.client.is_deleted(stream));
             for stream in BTreeSet::from_iter(deleted.map(|stream| stream.name.clone())) {
-                self.end_stream(&stream);
+                self.fail_stream(&stream, "the stream was deleted");
             }
         }
+    }
+
+    /// Like [`Self::end_stream`], for a reason that the log does not have yet.
+    fn fail_stream(&mut self, stream: &str, reason: &str) {
+        self.client.log(Refused {
+            queue: Some(stream.to_owned()),
+            ..self.client.refused(Ending::Link, reason)
+        });
+        self.end_stream(stream);
     }
 
     /// Ends all publishers and subscriptions of a stream. The protocol cannot end only one of them.
@@ -226,13 +233,12 @@ impl Connection {
                 reason,
             });
         }
-        self.end(false, reason);
+        self.end(reason);
     }
 
-    fn end(&mut self, is_forced: bool, reason: &str) {
+    fn end(&mut self, reason: &str) {
         if self.lifecycle != Lifecycle::Closed {
-            self.client
-                .log_close(self.lifecycle, is_forced, None, reason);
+            self.client.log_close(reason, None);
             self.terminate();
         }
     }
@@ -281,7 +287,7 @@ impl ClientProtocol for Connection {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return Parsed::Incomplete,
             Err(error) => {
-                self.close_with(Code::FRAME_TOO_LARGE, &error.to_string());
+                self.refuse_frame(Code::FRAME_TOO_LARGE, &error.to_string());
                 return Parsed::Consumed(input.len());
             }
         };
@@ -347,7 +353,7 @@ impl ClientProtocol for Connection {
             }
             // As in RabbitMQ, only the socket closes. Clients reconnect after that.
             Notice::Close(fault) if fault.code == ReplyCode::ConnectionForced => {
-                self.end(true, &fault.text)
+                self.end(&fault.text)
             }
             // The user has lost a permission.
             Notice::Close(fault) | Notice::ChannelFailed(_, fault) => {

@@ -103,7 +103,7 @@ impl Connection {
         let ended = BTreeMap::from_iter(ended.map(|(id, stream)| (id, stream.name.clone())));
         self.outages.ended_publishers.extend(ended.keys());
         for stream in BTreeSet::from_iter(ended.into_values()) {
-            self.end_stream(&stream);
+            self.fail_stream(&stream, "the stream has no majority, or does not commit");
         }
     }
 

@@ -156,7 +156,8 @@ impl Connection {
             if let Some(publisher) = self.publishers.get(&id)
                 && !publisher.reference.is_empty()
             {
-                self.end_stream(&publisher.stream().name.clone());
+                let reason = "the stream has rejected a message of a named publisher";
+                self.fail_stream(&publisher.stream().name.clone(), reason);
             }
         }
     }

@@ -1,5 +1,6 @@
 //! The end of a connection whose client is gone, and the input that a blocked one leaves behind.
 
+use std::io;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
@@ -36,6 +37,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             self.stage = Stage::Draining;
             self.closing_since_ms = Some(0);
         }
+    }
+
+    /// Ends the connection after an error of its socket, or of its TLS records or WebSocket frames.
+    pub(super) fn read_failed(&mut self, error: &io::Error) {
+        let why = format!("socket: {error}");
+        if error.kind() == io::ErrorKind::InvalidData {
+            self.connection.client_mut().log_close(&why, None);
+        }
+        self.hung_up(&why);
     }
 
     /// Returns whether the connection has input left to handle.

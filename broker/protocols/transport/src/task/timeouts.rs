@@ -9,7 +9,7 @@ use leveret_stats::Flow;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
-use super::{Stage, Task};
+use super::{HANDSHAKE_TIMEOUT, Stage, Task};
 
 /// Timeout for the peer to answer connection.close, to read more of the output before close-ok, and
 /// to disconnect afterwards.
@@ -95,7 +95,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         let lifecycle = self.connection.lifecycle();
         if lifecycle == Lifecycle::Handshake {
             if now_ms >= self.login_by_ms {
-                self.hung_up("handshake timeout");
+                self.connection
+                    .client_mut()
+                    .log_close(HANDSHAKE_TIMEOUT, None);
+                self.hung_up(HANDSHAKE_TIMEOUT);
                 return true;
             }
             return false;
@@ -150,6 +153,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                     .info()
                     .map_or(0, |it| it.heartbeat_s)
             );
+            self.connection.client_mut().log_close(&why, None);
             if !self.connection.close_for_timeout(&why) {
                 self.hung_up(&why);
             }

@@ -24,7 +24,7 @@ fn bad_request(why: impl ToString) -> Refusal {
 }
 
 /// Answers the request, and narrows the connection's `locality` by its headers. Returns the
-/// WebSocket, and the request's user and password.
+/// WebSocket, and the request's user and password. A refusal is an error of the kind `InvalidData`.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     protocol: Protocol,
@@ -32,7 +32,9 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     locality: &mut Locality,
 ) -> io::Result<(WebSocket<S>, Option<(String, Vec<u8>)>)> {
     let (service, is_stomp) = (settings.of(protocol), protocol == Protocol::WebStomp);
-    let request = read_request(&mut stream).await;
+    // The port check of a load balancer sends nothing, and is no refused request.
+    let first = [stream.read_u8().await?];
+    let request = read_request(&mut first.as_slice().chain(&mut stream)).await;
     let checked = request.and_then(|request| {
         *locality = locality.with_request(request.headers(), &service.origins);
         Ok((respond(&request, service, protocol)?, basic_login(&request)))
@@ -47,7 +49,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
             );
             stream.write_all(response.as_bytes()).await?;
             stream.shutdown().await?;
-            return Err(io::Error::other(why));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
     };
     let mut bytes = Vec::new();

@@ -93,7 +93,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
             None => {}
             Some(CloseCode::Normal) => return Poll::Ready(Ok(())),
             Some(code) => {
-                return Poll::Ready(Err(io::Error::other(format!("WebSocket error {code}"))));
+                let why = format!("the client sent an invalid WebSocket frame (close code {code})");
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why)));
             }
         }
         let start = buf.filled().len();

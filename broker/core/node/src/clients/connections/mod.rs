@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::in_use::{InUse, Tally};
-use crate::clients::outbox::{ChannelReport, ConsumerCheck, Event, Outbox};
+use crate::clients::outbox::{ChannelReport, CloseCause, ConsumerCheck, Event, Outbox};
 use crate::clients::traffic::channel::FlowTotals;
 use vhost::{VhostFlows, of_channel, of_connection};
 
@@ -325,7 +325,7 @@ impl Connections {
     /// themselves.
     pub fn close_all(&self, reason: &str) {
         self.closing.store(true, Ordering::SeqCst);
-        self.close_where(|_| true, reason);
+        self.close_where(|_| true, reason, CloseCause::Requested);
     }
 
     /// Whether the node is stopping. A connection that has just registered must then close itself.
@@ -555,10 +555,17 @@ impl Connections {
     }
 
     /// Closes the connections that `wanted` selects, with 320 CONNECTION_FORCED.
-    pub fn close_where(&self, wanted: impl Fn(&ConnectionInfo) -> bool, reason: &str) {
+    pub fn close_where(
+        &self,
+        wanted: impl Fn(&ConnectionInfo) -> bool,
+        reason: &str,
+        cause: CloseCause,
+    ) {
         for connection in self.list() {
             if wanted(&connection) {
-                connection.outbox.push(Event::Close(reason.to_owned()));
+                connection
+                    .outbox
+                    .push(Event::Close(reason.to_owned(), cause));
             }
         }
     }

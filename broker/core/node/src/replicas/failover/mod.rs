@@ -15,6 +15,7 @@ use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::Base;
+use crate::clients::outbox::CloseCause;
 use crate::replicas::failover::log::FailoverLog;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
@@ -243,7 +244,7 @@ impl Failover {
         );
         self.base
             .connections()
-            .close_where(|_| true, MARKED_DOWN_REASON);
+            .close_where(|_| true, MARKED_DOWN_REASON, CloseCause::Failure);
         let up = Command::NodeUp(NodeUp {
             node: self.groups.id(),
             name: self.base.name().into(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::SessionChannel;
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::queues::subscription;
-use crate::session::{ClientSession, Encoder, Fault};
+use crate::session::{ClientSession, Encoder, Ending, Fault, Refused};
 
 /// A cancellation that the client does not know of yet.
 #[derive(Debug)]
@@ -18,6 +18,43 @@ pub(super) struct Cancelling {
 impl SessionChannel {
     pub(in crate::session) fn is_cancelling(&self, index: u32) -> bool {
         self.consumers.cancelling.contains_key(&index)
+    }
+
+    /// Describes the end of the consumer at `index`, or of this channel because of that consumer.
+    pub(in crate::session) fn refused_consumer(
+        &self,
+        client: &ClientSession,
+        index: u32,
+        ending: Ending,
+        reason: &str,
+    ) -> Refused {
+        let consumer = self.consumers.get(index);
+        Refused {
+            channel: Some(self.number),
+            queue: consumer.map(|consumer| consumer.subscription.queue.name.to_string()),
+            consumer_tag: consumer.map(|consumer| String::from_utf8_lossy(&consumer.tag).into()),
+            ..client.refused(ending, reason)
+        }
+    }
+
+    /// Logs that a queue has cancelled the consumer with this handle, if the consumer still exists.
+    pub(in crate::session) fn log_cancellation(&self, client: &ClientSession, handle: u64) {
+        let (_, _, index) = SessionChannel::split_handle(handle);
+        let is_current = self.handle_of(index) == handle && !self.is_closing();
+        let Some(consumer) = self.consumers.get(index).filter(|_| is_current) else {
+            return;
+        };
+        let is_asked_for =
+            consumer.cancels_on_failover && !client.is_deleted(&consumer.subscription.queue);
+        let reason = if is_asked_for {
+            "its queue has a new leader, and it has x-cancel-on-ha-failover"
+        } else {
+            "its queue was deleted"
+        };
+        client.log(Refused {
+            is_routine: is_asked_for,
+            ..self.refused_consumer(client, index, Ending::Consumer, reason)
+        });
     }
 
     /// Stops the deliveries to a consumer. It keeps those that are unacked.

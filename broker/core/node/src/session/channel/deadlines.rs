@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 use super::settle::{Settlement, add_to_batch, unknown_tag};
 use super::{DELIVERY_BYTES, SessionChannel};
 use crate::session::consumer_checks::HolderNames;
-use crate::session::{ClientSession, Fault};
+use crate::session::{ClientSession, Ending, Fault};
 
 /// Added to each deadline. A delivery has only the whole second in which its poll began.
 const MARGIN_MS: u64 = 1100;
@@ -205,7 +205,7 @@ impl SessionChannel {
                 if client.now_ms.saturating_sub(since_ms) > ms.max(MARGIN_MS) =>
             {
                 let holder = self.names_of(client, self.deadlines.last_late, None);
-                Err(client.timeout_fault(&holder, self.number, self.deadlines.last_late_tag, ms))
+                Err(client.timeout_fault(Ending::Channel, &holder, self.number, ms))
             }
             _ => Ok(()),
         }

@@ -7,7 +7,7 @@ use super::{ClientProtocol, Notice, Reaction, fail_channels};
 use crate::clients::outbox::ConsumerCheck;
 use crate::session::channel::deadlines::Late;
 use crate::session::channels::{each, find_mut};
-use crate::session::{Encoder, Fault, SessionChannel, generations};
+use crate::session::{Encoder, Ending, Fault, SessionChannel, generations};
 
 #[cold]
 pub(super) fn check(protocol: &mut impl ClientProtocol) {
@@ -54,16 +54,12 @@ fn check_channel(
         return Ok(());
     };
     for (index, fault) in channel.forbidden_consumers(client) {
-        let tag = channel.consumer_tag(index).map(String::from_utf8_lossy);
-        tracing::warn!(
-            connection = client.log_name(),
-            vhost = client.principal().vhost.as_str(),
-            user = client.principal().user.as_str(),
-            consumer_tag = tag.as_deref(),
-            reason = fault.text,
-            "ending a consumer with automatic acks, because its queue now has key-concurrency. \
-             Use manual acks, or exclude the queue from the policy"
-        );
+        let ending = if can_cancel {
+            Ending::Consumer
+        } else {
+            Ending::Channel
+        };
+        client.log(channel.refused_consumer(client, index, ending, &fault.text));
         if !can_cancel {
             return Err(fault);
         }
@@ -103,12 +99,12 @@ fn take_back(protocol: &mut impl ClientProtocol, number: u16, late: Late) -> Res
     };
     let holder = channel.holder_names(client, oldest, late.consumer);
     if reaction == Reaction::Close {
-        return Err(client.timeout_fault(&holder, number, oldest, late.timeout_ms));
+        return Err(client.timeout_fault(Ending::Channel, &holder, number, late.timeout_ms));
     }
     channel.mark_late(client, &late);
     match (reaction, late.consumer) {
         (Reaction::Cancel, Some(index)) if !channel.is_cancelling(index) => {
-            let reason = client.timeout_fault(&holder, number, oldest, late.timeout_ms);
+            let reason = client.timeout_fault(Ending::Consumer, &holder, number, late.timeout_ms);
             channel.begin_cancel(client, index, reason);
         }
         _ => client.warn_of_requeue(&holder, late.tags.len(), late.timeout_ms),

@@ -94,36 +94,6 @@ impl DriverState {
     }
 }
 
-impl ClientSession {
-    /// Logs why the broker ends a connection. `is_forced` says that the cause is an operator or the
-    /// node's state, which has a line of its own.
-    pub fn log_close(
-        &self,
-        lifecycle: Lifecycle,
-        is_forced: bool,
-        client_id: Option<&str>,
-        text: &str,
-    ) {
-        let connection = self.log_name();
-        if lifecycle == Lifecycle::Handshake {
-            tracing::info!(connection, client_id, text, "handshake failed");
-        } else if is_forced {
-            tracing::info!(connection, client_id, text, "closing a client connection");
-        } else {
-            tracing::warn!(
-                connection,
-                client_id,
-                text,
-                vhost = self.principal.vhost.as_str(),
-                user = self.principal.user.as_str(),
-                client = self.client_name(),
-                "closing a client connection because of an error; its unacknowledged messages \
-                 are requeued"
-            );
-        }
-    }
-}
-
 impl<P: ClientProtocol> ProtocolConnection for P {
     fn client(&self) -> &ClientSession {
         self.parts().0
@@ -337,7 +307,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
 
     fn abort(&mut self, why: &str) {
         if self.lifecycle() == Lifecycle::Open {
-            tracing::info!(connection = self.client().log_name(), "{why}");
+            self.client().log_hang_up(why);
         }
         if !self.status().outlives_client {
             self.terminate();
@@ -380,8 +350,21 @@ fn handle_events(protocol: &mut impl ClientProtocol) {
             break;
         }
         let notice = match event {
-            Event::ConsumerCancelled { handle } => Notice::ConsumerCancelled(handle),
-            Event::Close(text) => Notice::Close(Fault::hard(ReplyCode::ConnectionForced, text)),
+            Event::ConsumerCancelled { handle } => {
+                let (client, channels, _) = protocol.split();
+                let (number, _, _) = SessionChannel::split_handle(handle);
+                if let Some(channel) = find_mut(channels, number) {
+                    channel.log_cancellation(client, handle);
+                }
+                Notice::ConsumerCancelled(handle)
+            }
+            Event::Close(text, cause) => {
+                let lifecycle = protocol.lifecycle();
+                protocol
+                    .client_mut()
+                    .log_forced_close(lifecycle, &text, cause);
+                Notice::Close(Fault::hard(ReplyCode::ConnectionForced, text))
+            }
             Event::Blocked(reason) => {
                 protocol.client_mut().set_alarm(reason);
                 Notice::Alarm
@@ -416,7 +399,7 @@ fn withhold_cancellations(protocol: &mut impl ClientProtocol, events: &mut Vec<E
     client.events.extend(waiting);
     // The node queues the close before its metadata let a cancellation pass.
     client.outbox.take_urgent(events);
-    if events.iter().any(|event| matches!(event, Event::Close(_))) {
+    if events.iter().any(|event| matches!(event, Event::Close(..))) {
         events.retain(Event::is_urgent);
     }
 }

@@ -212,7 +212,8 @@ pub struct Status {
 }
 
 /// An event for [`ClientProtocol::notify`]. The driver holds back those that end a consumer or a
-/// channel while a frame is unfinished.
+/// channel while a frame is unfinished. The log already has the reason of each such end, and of
+/// [`Notice::Close`] if the node has queued it.
 #[derive(Debug)]
 pub enum Notice {
     /// [`ClientSession::alarm`] has changed, or other publishes may now be exempt from it.
