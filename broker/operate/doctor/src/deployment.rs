@@ -80,7 +80,8 @@ impl Deployment {
         let short = labels.first().filter(|_| is_named).and_then(|it| word(it));
         match &self.launcher {
             Launcher::Unknown => (
-                "Start it with the same command line as before. This command shows when it is back.",
+                "Start it with the same command line as before. This command shows when it is \
+                 back.",
                 ctl("cluster_status", None, &[]),
             ),
             Launcher::RabbitmqServer => (

@@ -28,7 +28,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
             .because(change.effect.replace(|sign| !is_printable(sign), "?"))
             .fix(
                 "Check that the clients concerned still work. If they do not, change the patterns \
-                 or the user's tags. This finding ends when you run finalize_upgrade. This command \
+                 or the user's tags. This finding ends when you finalize the upgrade. This command \
                  lists the patterns.",
                 ctl(listing, Some(("vhost", &change.vhost)), &[]),
             );

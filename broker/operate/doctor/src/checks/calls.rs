@@ -138,7 +138,8 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
     let (predicate, advice) = match state {
         State::Unrouted => (
             "cannot be reached, because its calls reach no queue",
-            "Check the callers' routing key, and that the service has started in this virtual host.",
+            "Check the callers' routing key, and that the service has started in this virtual \
+             host.",
         ),
         State::Absent => (
             "has no consumer, and calls to it time out",

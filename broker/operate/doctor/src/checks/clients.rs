@@ -56,7 +56,11 @@ fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         let finding = Finding::new(kind, Serious, subject.to_owned(), "are blocked")
             .because(format!("A node is low on {resource}."))
             .because(waiting)
-            .fix("Tell the broker's operator. Consumers keep working, and consuming frees the resource.", ctl("alarms", None, &[]));
+            .fix(
+                "Tell the broker's operator. Consumers keep working, and consuming frees the \
+                  resource.",
+                ctl("alarms", None, &[]),
+            );
         return findings.push(finding);
     }
     for node in &facts.nodes {

@@ -42,7 +42,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             findings.push(match not_reading.get(&queue.id) {
                 Some(&(client, session)) => {
                     let evidence = format!(
-                        "Client {} does not take its deliveries: it has stopped reading from its socket.",
+                        "Client {} does not take its deliveries: it has stopped reading from its \
+                         socket.",
                         name(client)
                     );
                     close(finding.because(evidence), client, session, "not reading")
@@ -81,8 +82,9 @@ fn close(
             )
             .or_destroy(loss, command);
     }
-    let advice = "If its tasks take that long, no action is needed. Otherwise restart the client, or \
-                  close its connection with this command. The messages then return to their queues.";
+    let advice = "If its tasks take that long, no action is needed. Otherwise restart the client, \
+                  or close its connection with this command. The messages then return to their \
+                  queues.";
     finding.fix(advice, command)
 }
 

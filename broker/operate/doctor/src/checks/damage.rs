@@ -60,8 +60,8 @@ fn found(damage: &Damage) -> Option<Finding> {
             ctl("acknowledge_damage", None, &[]),
         ),
         _ => finding.fix(
-            "Check its disk, and start any node that is down, because it may have good copies. This \
-             command verifies the rest of the data.",
+            "Check its disk, and start any node that is down, because it may have good copies. \
+             This command verifies the rest of the data.",
             ctl("scrub", Some(("node", &damage.node)), &[]),
         ),
     })

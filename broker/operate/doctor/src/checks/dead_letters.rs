@@ -21,7 +21,8 @@ fn stuck(queue: &Queue, count: u64, cause: &str) -> Finding {
     let columns = ["name", "state", "messages", "messages_dlx"];
     about(queue, Kind::DeadLettersStuck, Warning, predicate)
         .because(format!(
-            "They cannot enter their target, so the queue keeps and retries {count}. Cause: {cause}."
+            "They cannot enter their target, so the queue keeps and retries {count}. Cause: \
+             {cause}."
         ))
         .fix(
             "Remove the cause: declare the missing exchange or binding, make room in the target \
@@ -36,8 +37,8 @@ fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
     let (what, to_drop) = match dropped {
         Dropped::DeadLetters => (
             "dead letters that are unroutable or refused",
-            "give it `dead-letter-strategy: at-most-once` after finalize_upgrade. Before that, the key can \
-             disable a classic queue's whole policy",
+            "give it `dead-letter-strategy: at-most-once` once the upgrade is finalized. Before \
+             that, the key can disable a classic queue's whole policy",
         ),
         Dropped::WithoutPolicy => (
             "its dead letters, because their policy has a key that does not fit the queue",
@@ -52,7 +53,7 @@ fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
             "publish them without `mandatory`",
         ),
     };
-    let predicate = "can drop messages today, and will keep them after finalize_upgrade";
+    let predicate = "can drop messages today, and will keep them once the upgrade is finalized";
     let columns = ["name", "arguments", "effective_policy_definition"];
     about(queue, Kind::QueueWillKeep, Notice, predicate)
         .because(format!("It drops {what}."))

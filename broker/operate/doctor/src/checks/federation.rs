@@ -80,8 +80,8 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
     }
     for (vhost, name, dropped) in &facts.dropping_shovels {
         let severity = if *dropped > 0 { Warning } else { Notice };
-        let predicate =
-            "drops messages that match no binding, and will keep them after finalize_upgrade";
+        let predicate = "drops messages that match no binding, and will keep them once the \
+                         upgrade is finalized";
         let count = counted(*dropped, "message");
         let finding = Finding::new(Kind::ShovelDrops, severity, subject(vhost, name), predicate)
             .because(format!(
@@ -89,7 +89,7 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
             ))
             .fix(
                 "If its destination's bindings are meant as a filter, set its dest-unroutable to \
-                 drop right after finalize_upgrade. Otherwise those messages collect at its source.",
+                 drop right after you finalize. Otherwise those messages collect at its source.",
                 ctl("list_parameters", Some(("vhost", vhost)), &[]),
             );
         add(vhost, finding.weighing(*dropped));

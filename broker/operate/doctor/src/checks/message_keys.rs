@@ -38,7 +38,7 @@ fn blocked(queue: &Queue, key: &FailingKey) -> Finding {
         "has a key that a failing message blocks",
     )
     .because(format!(
-        "{name} has had no message acknowledged for {}. It had {}, and has {} waiting.",
+        "{name} has had no message acknowledged for {}, with {} and {} waiting.",
         duration(key.held_s),
         counted(key.requeues, "requeue"),
         counted(key.ready, "message")
@@ -53,12 +53,18 @@ fn blocked(queue: &Queue, key: &FailingKey) -> Finding {
 fn index_full(queue: &Queue, keys: u64, unindexed: u64) -> Finding {
     let advice = "Add consumers, or raise the memory watermark of the queue's leader. The key \
                   indexes of a node may use a third of that watermark.";
-    about(queue, Kind::KeyIndexFull, Warning, "has no memory to index more message keys")
-        .because(format!(
-            "Its index has {}, and lacks {}. Those messages wait until earlier ones leave, even if no consumer works on their keys.",
-            counted(keys, "key"),
-            counted(unindexed, "message")
-        ))
-        .fix(advice, within(queue, "list_keys", &[&queue.name]))
-        .weighing(unindexed)
+    about(
+        queue,
+        Kind::KeyIndexFull,
+        Warning,
+        "has no memory to index more message keys",
+    )
+    .because(format!(
+        "Its index has {}, and lacks {}. Those messages wait until earlier ones leave, even \
+             if no consumer works on their keys.",
+        counted(keys, "key"),
+        counted(unindexed, "message")
+    ))
+    .fix(advice, within(queue, "list_keys", &[&queue.name]))
+    .weighing(unindexed)
 }

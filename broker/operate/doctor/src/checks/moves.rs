@@ -43,7 +43,7 @@ fn misplaced(facts: &Facts) -> Option<Finding> {
         )
     });
     Some(finding.because(cause.to_owned()).because(loss).fix(
-        "If an upgrade is not finalized, run finalize_upgrade first. This command then moves the \
+        "If an upgrade is not finalized, finalize it first. This command then moves the \
          queues, which keep serving their clients.",
         ctl("apply_replica_policies", None, &[]),
     ))

@@ -162,7 +162,8 @@ fn rejection(peer: &str, by: &str, reason: &str) -> Finding {
                   command on each node's host, with that node's data directory. If a hash differs, \
                   give that node the cookie file of the others and restart it. If the hashes are \
                   equal, compare the nodes' inter-node TLS settings and releases, and read their \
-                  logs. If the node has joined another cluster, remove it with forget_cluster_node.";
+                  logs. If the node has joined another cluster, remove it with \
+                  forget_cluster_node.";
     let predicate = "runs, but handshakes with it fail";
     let mut finding = Finding::new(
         Kind::PeerRejected,
@@ -270,8 +271,8 @@ fn relieve(finding: Finding, facts: &Facts, node: &Node) -> Finding {
         others.filter(|it| !it.replicas_paused && !it.probe.as_ref().is_some_and(is_slow));
     match healthy.count() * 2 > facts.nodes.len() {
         true => finding.fix(
-            "Check the load and the hardware of its host. Meanwhile, this command moves its clients \
-             and its queue leaders to the other nodes.",
+            "Check the load and the hardware of its host. Meanwhile, this command moves its \
+             clients and its queue leaders to the other nodes.",
             on(node, "drain"),
         ),
         false => finding.fix(
@@ -311,10 +312,12 @@ fn lagging(facts: &Facts, node: &Node) -> Option<Finding> {
     );
     let advice = match now < before {
         true => {
-            "It is catching up. Stop no other node meanwhile. This command waits until that is safe again."
+            "It is catching up. Stop no other node meanwhile. This command waits until that is \
+             safe again."
         }
         false => {
-            "Check its disk and network. Stop no other node meanwhile. This command waits until that is safe again."
+            "Check its disk and network. Stop no other node meanwhile. This command waits until \
+             that is safe again."
         }
     };
     (before.min(now) >= LAG_ENTRIES).then(|| {
@@ -402,8 +405,8 @@ fn certificates(facts: &Facts, node: &Node, probe: &Probe) -> Vec<Finding> {
         let finding = about(node, Kind::Certificate, severity, &predicate)
             .because(format!("File: {}.", quoted(file)))
             .fix(
-                "TLS connections fail without a valid certificate. Replace the file and its key. The \
-                 node reloads them by itself, and this command checks the result.",
+                "TLS connections fail without a valid certificate. Replace the file and its key. \
+                 The node reloads them by itself, and this command checks the result.",
                 on(node, "check_certificate_expiration --within 30 --unit days"),
             );
         Some(finding.weighing(u64::MAX - expires_ms.unwrap_or(0)))
@@ -433,9 +436,14 @@ fn open_websockets(facts: &Facts, node: &Node) -> Option<Finding> {
     let predicate = "lets a page of any site log in as guest";
     let finding = about(node, Kind::WebsocketOpen, Warning, predicate)
         .because(format!(
-            "It accepts WebSockets of every origin on {listeners}, and guest has its default password or is the anonymous user."
+            "It accepts WebSockets of every origin on {listeners}, and guest has its default \
+             password or is the anonymous user."
         ))
-        .because("loopback_users does not include guest, so guest may log in from other hosts.".to_owned())
+        .because(
+            "loopback_users does not include guest, so guest may log in from other \
+                  hosts."
+                .to_owned(),
+        )
         .fix(
             format!(
                 "Set {} to the origin of your own pages, such as https://app.example, and restart \

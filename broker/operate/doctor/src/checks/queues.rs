@@ -24,7 +24,8 @@ const FORECAST_MAX_S: u64 = 30 * 86_400;
 const SUGGESTED_BYTES_MIN: u64 = 64 << 20;
 
 const NOTIFICATIONS_ADVICE: &str = "Start the service that reads these notifications, such as \
-    Ceilometer. If you need none, set driver = noop in the services' [oslo_messaging_notifications].";
+    Ceilometer. If you need none, set driver = noop in the services' \
+    [oslo_messaging_notifications].";
 
 pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     findings.extend(unavailable(facts, scope));

@@ -22,7 +22,8 @@ pub(super) fn low_on_memory(finding: Finding, facts: &Facts, node: &Node) -> Fin
         Some("An operator has set a memory watermark of 0, which always blocks publishers.")
     } else if alarm && now <= most {
         Some(
-            "More than that was in use at the node's last check. The alarm ends if the use stays lower.",
+            "More than that was in use at the node's last check. The alarm ends if the use stays \
+             lower.",
         )
     } else {
         (!alarm).then_some("This warning begins at 90 % of that limit.")
@@ -65,9 +66,9 @@ pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Findi
     let starved = node.probe.as_ref().and_then(|probe| probe.starved_of_bytes);
     let reason = match starved {
         Some(segment_bytes) => Some(format!(
-            "The alarm is also raised while the journal cannot allocate its next segment of {}, or has \
-             used its reserve. That is the case now. The node's log has the file system's error, \
-             which can also be a quota or a lack of inodes.",
+            "The alarm is also raised while the journal cannot allocate its next segment of {}, \
+             or has used its reserve. That is the case now. The node's log has the file system's \
+             error, which can also be a quota or a lack of inodes.",
             bytes(segment_bytes)
         )),
         None if !node.disk_free.alarm => {

@@ -239,7 +239,7 @@ impl ExchangeFlows {
     }
 
     /// The virtual host and the name of each exchange at which messages were unroutable after
-    /// `since_ms`, with the numbers of the dropped and the returned ones. A deleted exchange counts.
+    /// `since_ms`, with the numbers of dropped and returned ones. A deleted exchange counts.
     pub fn unroutable_since(&self, since_ms: u64) -> Vec<(String, String, [u64; 2])> {
         let mut flows = Vec::from_iter(self.existing.lock().values().cloned());
         flows.extend(self.deleted.lock().iter().cloned());
