@@ -19,6 +19,7 @@ use crate::gate::Gate;
 use crate::locality::Locality;
 use crate::preface::{HealthCheck, Origin};
 use crate::proxy::{self, canonical};
+use crate::refusal_log::{Ending, RefusalLog, Refused};
 use crate::stats::{ConnectionLimit, ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
 use crate::tls::{Handshakes, TlsError, TlsInfo, TlsState, info};
@@ -75,6 +76,14 @@ struct Shared {
     outer_limit: OnceLock<ConnectionLimit>,
     /// Set if TLS connections may come through a load balancer.
     health_check: OnceLock<HealthCheck>,
+    refusal_log: OnceLock<Arc<RefusalLog>>,
+}
+
+impl Shared {
+    fn log(&self, ending: Ending, peer: SocketAddr, reason: String) {
+        let log = self.refusal_log.get_or_init(Arc::default);
+        log.report(Refused::of_peer(ending, canonical(peer), reason));
+    }
 }
 
 impl Listeners {
@@ -97,6 +106,7 @@ impl Listeners {
             stats,
             outer_limit: OnceLock::new(),
             health_check: OnceLock::new(),
+            refusal_log: OnceLock::new(),
         };
         Ok(Listeners::listen(Arc::new(shared)).await?)
     }
@@ -162,6 +172,13 @@ impl Listeners {
     #[must_use]
     pub fn behind_balancer(self, check: HealthCheck) -> Self {
         self.shared.health_check.get_or_init(|| check);
+        self
+    }
+
+    /// Reports the refused sockets to a node's `log`, which sums up their repeats.
+    #[must_use]
+    pub fn logging_to(self, log: &Arc<RefusalLog>) -> Self {
+        self.shared.refusal_log.get_or_init(|| Arc::clone(log));
         self
     }
 
@@ -309,12 +326,7 @@ fn begin<H, F>(
         _ => 0,
     });
     let Some(slot) = slot.and_then(|it| it.within(shared.outer_limit.get())) else {
-        tracing::warn!(
-            %peer,
-            "connection refused because connection_max or the open-file limit is reached. Raise \
-             the limit, or find the client that leaks connections"
-        );
-        return;
+        return shared.log(Ending::Socket, peer, "too many connections".to_owned());
     };
     let (shared, handler, mut stopped) = (Arc::clone(shared), Arc::clone(handler), stopped.clone());
     leveret_host::spawn(async move {
@@ -333,11 +345,13 @@ fn begin<H, F>(
             }
             Err(failure) => {
                 shared.stats.failed.fetch_add(1, Ordering::Relaxed);
-                if !failure.is_hangup() {
+                if failure.is_hangup() {
+                    tracing::info!(%peer, "connection closed before AMQP: {failure}");
+                } else {
                     let reason = format!("{}: {failure}", canonical(peer).ip());
                     shared.gate.note_handshake(tls, Some(reason));
+                    shared.log(Ending::Handshake, peer, failure.to_string());
                 }
-                tracing::info!(%peer, "connection closed before AMQP: {failure}");
             }
         }
     });

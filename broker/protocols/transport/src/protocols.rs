@@ -1,16 +1,19 @@
 //! Chooses the state machine for an accepted socket.
 
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::Protocol;
-use leveret_net::{Accepted, HealthCheck, Listeners, Serving, Stream};
+use leveret_net::proxy::ProxyError;
+use leveret_net::{Accepted, Ending, HealthCheck, Listeners, Refused, Serving, Stream};
 use leveret_node::Node;
 use leveret_node::session::{Peer, ProtocolConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::probe::{OverTcp, Probe};
-use super::task::{Start, drive};
+use super::task::{HANDSHAKE_TIMEOUT, Start, drive};
 use super::websocket;
 
 /// A socket or a WebSocket.
@@ -69,6 +72,7 @@ fn connect(
 /// Accepts clients of `protocol` on `listeners`, and serves each in a task of the current runtime.
 pub fn accept(listeners: Listeners, node: Arc<Node>, protocol: Protocol) -> Serving {
     let listeners = listeners.behind_balancer(HEALTH_CHECK);
+    let listeners = listeners.logging_to(node.base().refusal_log());
     listeners.accept(move |accepted| serve(Arc::clone(&node), accepted, protocol))
 }
 
@@ -91,7 +95,9 @@ async fn read_optional_proxy_header(
     if let Stream::Tcp(socket) = &mut accepted.stream
         && let Err(error) = origin.read_optional_header(socket, net).await
     {
-        tracing::info!(peer = %origin.peer, "connection closed before AMQP: {error}");
+        if !matches!(error, ProxyError::Io(_)) {
+            refuse(node, origin.peer, &error.to_string());
+        }
         return None;
     }
     // Nodes advertise a balancer's address for a stream only if all clients come through it.
@@ -109,9 +115,11 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
     let time_left = || Duration::from_millis(login_by_ms.saturating_sub(node.now_ms()));
     // Boxed, so that the task of an open connection does not keep this memory.
     let preface = Box::pin(read_optional_proxy_header(&node, &mut accepted, protocol));
-    let Ok(Some(())) = tokio::time::timeout(time_left(), preface).await else {
-        return;
-    };
+    match tokio::time::timeout(time_left(), preface).await {
+        Ok(Some(())) => {}
+        Ok(None) => return,
+        Err(_) => return refuse(&node, accepted.origin.peer, HANDSHAKE_TIMEOUT),
+    }
     let certificate = accepted.tls.as_ref().and_then(|tls| tls.peer.as_ref());
     let mut peer = Peer {
         peer: accepted.origin.peer,
@@ -126,11 +134,11 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
     let facts = accepted.tls.as_ref().map_or_else(Vec::new, |it| it.facts());
     let (slot, mut stream) = (Arc::new(accepted.slot), accepted.stream);
     if protocol == Protocol::Amqp {
-        let Ok(Some(header)) = tokio::time::timeout(time_left(), read_header(&mut stream)).await
-        else {
-            return;
+        start.input = match tokio::time::timeout(time_left(), read_header(&mut stream)).await {
+            Ok(Some(header)) => header,
+            Ok(None) => return,
+            Err(_) => return refuse(&node, peer.peer, HANDSHAKE_TIMEOUT),
         };
-        start.input = header;
         if !is_amqp_10(&start.input) {
             // Only AMQP 0-9-1 has a task of its own type, which calls it without indirection.
             let mut connection = Box::new(leveret_amqp::connection::Connection::new(
@@ -153,24 +161,23 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
             node.sessions().protocols(),
             &mut peer.locality,
         ));
-        match tokio::time::timeout(time_left(), request)
-            .await
-            .unwrap_or_else(|late| Err(late.into()))
-        {
-            Ok((socket, login)) => (Box::new(socket), login),
-            Err(error) => {
-                return tracing::info!(peer = %peer.peer, %error, "refused a WebSocket request");
+        match tokio::time::timeout(time_left(), request).await {
+            Ok(Ok((socket, login))) => (Box::new(socket), login),
+            Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
+                return refuse(&node, peer.peer, &format!("WebSocket request: {error}"));
             }
+            Ok(Err(_)) => return,
+            Err(_) => return refuse(&node, peer.peer, HANDSHAKE_TIMEOUT),
         }
     } else {
         (Box::new(stream), None)
     };
     if protocol == Protocol::WebAmqp {
-        let Ok(Some(header)) = tokio::time::timeout(time_left(), read_header(&mut stream)).await
-        else {
-            return;
+        start.input = match tokio::time::timeout(time_left(), read_header(&mut stream)).await {
+            Ok(Some(header)) => header,
+            Ok(None) => return,
+            Err(_) => return refuse(&node, peer.peer, HANDSHAKE_TIMEOUT),
         };
-        start.input = header;
     }
     let mut connection = connect(&node, peer, protocol, &start.input, http_login);
     let client = connection.client_mut();
@@ -178,6 +185,12 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
     client.set_slot(&slot);
     client.add_facts(facts);
     drive(node, stream, Some(Probe::new()), connection, start).await;
+}
+
+/// Logs why a socket is closed before it has a session.
+fn refuse(node: &Node, peer: SocketAddr, reason: &str) {
+    let refused = Refused::of_peer(Ending::Handshake, peer, reason);
+    node.base().refusal_log().report(refused);
 }
 
 /// Reads the protocol header.
