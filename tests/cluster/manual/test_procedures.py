@@ -38,7 +38,7 @@ def new_cluster(pytestconfig, folder):
 def make_certificates(folder):
     """The contents of a CA file, a certificate and its key, made by the manual's commands."""
     folder.mkdir()
-    commands = adapted(shell_block(PAGES / "certificates.md", "-keyout ca.key"), {"DNS:mq1.example": "IP:127.0.0.1", "mq-ca": folder.name})
+    commands = adapted(shell_block(PAGES / "tls.md", "-keyout ca.key"), {"DNS:mq1.example": "IP:127.0.0.1", "mq-ca": folder.name})
     subprocess.run(["sh", "-ec", commands], cwd=folder, check=True, capture_output=True)
     return {key: (folder / name).read_text() for key, name in (("cacertfile", "ca.pem"), ("certfile", "server.pem"), ("keyfile", "server.key"))}
 
