@@ -137,6 +137,8 @@ features! {
         OldPasswords = 10,
         /// A non-durable queue or exchange may become durable.
         DurableRedeclares = 10,
+        /// Leaders tell a batch's refusable publishes from the others, so connections may share one.
+        SharedBatches = 10,
         /// A restore may add messages to the queues that clients have declared.
         MergedRestores = 10,
         /// A new queue avoids the groups whose majority is on drained nodes.
