@@ -2,6 +2,7 @@
 
 import re
 import socket
+import uuid
 from contextlib import suppress
 
 import pika
@@ -227,8 +228,14 @@ def test_ordinary_client_leaves_no_warning(node, user, client):
     assert not lines(node, user)
 
 
+def test_missing_fanout_exchange_of_another_client_than_oslo_is_a_warning(node, user):
+    with named(node, user, user) as connection:
+        fail(connection, publish_to("orders_fanout"))
+    logged(node, "no exchange 'orders_fanout'", user)
+
+
 def test_probes_and_requested_closes_are_no_warnings(node, user):
-    connection = named(node, user, user)
+    connection = named(node, user, f"{user}:7:{uuid.uuid4()}")
     fail(connection, lambda channel: channel.queue_declare("absent", passive=True))
     fail(connection, publish_to("scheduler_fanout"))
     channel = connection.channel()

@@ -54,10 +54,6 @@ impl Cloud {
             returned: 3,
             exchanges: [("scheduler_fanout".to_owned(), [500, 3])].into(),
         });
-        cloud.refuse(
-            Step::Request(404),
-            "NOT_FOUND - no exchange 'reply_0' in vhost '/'",
-        );
         cloud
     }
 

@@ -59,7 +59,7 @@ impl ClientSession {
         refused.is_routine |= is_for_http
             || is_lookup
             || self.base.connections().is_closing()
-            || is_routine_missing_exchange(&refused.reason)
+            || self.is_routine_for_oslo(&refused.reason)
             || (refused.queue.as_deref()).is_some_and(|queue| self.has_just_deleted(queue));
         self.base.refusal_log().report(refused);
     }
@@ -117,6 +117,11 @@ impl ClientSession {
             deletions.remove(0);
         }
         deletions.push((queue.clone(), self.now_ms));
+    }
+
+    /// Whether the client is oslo.messaging, and expects this error.
+    pub(super) fn is_routine_for_oslo(&self, reason: &str) -> bool {
+        self.is_oslo() && is_routine_missing_exchange(reason)
     }
 
     fn has_just_deleted(&self, queue: &str) -> bool {

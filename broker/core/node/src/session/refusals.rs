@@ -108,7 +108,7 @@ impl ClientSession {
         let is_routine = matches!(
             fault.code,
             ReplyCode::ResourceLocked | ReplyCode::ConnectionForced
-        );
+        ) || self.is_routine_for_oslo(&fault.text);
         // A migration asks with passive declares whether queues exist.
         let is_lookup = self.is_migration && fault.code == ReplyCode::NotFound;
         if !fault.waits && !is_routine && !is_lookup {

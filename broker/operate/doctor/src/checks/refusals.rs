@@ -3,13 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_calls::is_routine_missing_exchange;
-
 use super::clients::name;
 use super::nodes::{about, on};
 use super::resources::low_on_descriptors;
 use crate::causes::Suspect;
-use crate::diagnosis::Severity::{Notice, Serious, Warning};
+use crate::diagnosis::Severity::{Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{Connection, Facts, Node, Scope};
 use crate::rank::{Harm, per_hour};
@@ -42,7 +40,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         if is_visible && !facts.limits.iter().any(|limit| limit.has_caused(it)) {
             // A user's requests count together, whatever their reply codes are.
             let step = Some(it.step).filter(|step| !matches!(step, Step::Request(_)));
-            runs.entry((step, is_routine(it), &it.user, &it.vhost))
+            runs.entry((step, &it.user, &it.vhost))
                 .or_default()
                 .push(it);
         }
@@ -119,10 +117,6 @@ fn barred(facts: &Facts, node: &Node, barrier: &Barrier) -> Option<Finding> {
     })
 }
 
-fn is_routine(run: &Refusal) -> bool {
-    run.step == Step::Request(NOT_FOUND) && is_routine_missing_exchange(&run.reason)
-}
-
 /// One sentence for each of the most frequent reasons.
 fn reasons(runs: &[&Refusal]) -> Vec<String> {
     let mut counts = BTreeMap::<&str, u64>::new();
@@ -181,12 +175,6 @@ fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
              access with set_permissions.",
             ctl("list_vhosts", None, &[]),
         ),
-        Step::Request(_) if is_routine(commonest) => (
-            "Requests",
-            "That is normal for OpenStack after a caller or the last listener of a topic has left. \
-             No action is needed.",
-            list("list_exchanges name"),
-        ),
         Step::Request(ACCESS_REFUSED) => (
             "Requests",
             "The user lacks a permission. If the client needs it, grant it with set_permissions.",
@@ -216,13 +204,7 @@ fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
     let is_missing = others.clone().next().is_none();
     let has_lasted = others.clone().any(|run| run.lasted_ms >= LONG_MS)
         && others.map(|run| run.count).sum::<u64>() >= REFUSALS_MIN;
-    let severity = if is_routine(commonest) {
-        Notice
-    } else if has_lasted {
-        Serious
-    } else {
-        Warning
-    };
+    let severity = if has_lasted { Serious } else { Warning };
     let hosts = some_of(
         runs.iter()
             .map(|it| it.host.clone())
