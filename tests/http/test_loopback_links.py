@@ -65,6 +65,18 @@ def test_shovel_of_a_policymaker_is_no_local_client(site, name, secrets, uri, pr
     maker.delete(path)
 
 
+def test_local_protocol_of_a_policymaker_cannot_log_in_as_guest(site, name, secrets):
+    maker, path = site.api.user("maker"), f"/parameters/shovel/own/{name}"
+    answer = maker.put(path, {"value": shovel("amqp://anywhere", name, "local")})
+
+    def is_refused():
+        assert secrets() == 1
+        return REFUSAL in str(answer.json if answer.status == 400 else site.api.get("/shovels/own").json)
+
+    until(is_refused)
+    maker.delete(path)
+
+
 def test_federation_link_of_a_policymaker_stays_confined_after_an_export_and_import(site, name, secrets):
     maker, path = site.api.user("maker"), f"/parameters/federation-upstream/own/{name}"
     uri = f"amqp://127.0.0.1:{site.server.port}/%2F"

@@ -165,6 +165,12 @@ fn uris_of(fields: &Map<String, Value>, side: &str) -> Result<Vec<Uri>, String> 
     let mut uris = uris(fields, &format!("{side}-uri"))?;
     if is_local(fields, side) {
         for uri in uris.iter_mut().filter(|uri| uri.host.is_some()) {
+            if !uri.allows_loopback {
+                return Err(format!(
+                    "{side}-uri: only an administrator's link may log in as a local client. Use \
+                     amqp:// without a host"
+                ));
+            }
             // Validation checks access only for URIs without a host, so this one needs a password.
             let (user, password) = uri.login();
             (uri.user, uri.password) = (Some(user.to_owned()), Some(password.to_owned()));
