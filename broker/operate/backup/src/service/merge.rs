@@ -139,6 +139,8 @@ pub(super) fn check(node: &Node, begin: &Begin, occupied: &[String]) -> Result<(
             "a backup has already been restored into it, so messages would be repeated"
         } else if source.is_some_and(|source| has_queue_up_to(vhost, source.last_queue)) {
             "it still has queues that are in this backup, so their messages would be repeated"
+        } else if begin.source.is_none() && has_messages(node, name)? {
+            "this backup does not name its source, so the messages there may be those of the backup"
         } else if !can_merge {
             "a restore merges only after `leveret ctl finalize_upgrade`"
         } else {
@@ -150,6 +152,11 @@ pub(super) fn check(node: &Node, begin: &Begin, occupied: &[String]) -> Result<(
         )));
     }
     Ok(())
+}
+
+fn has_messages(node: &Node, vhost: &str) -> Result<bool, Failure> {
+    let totals = existing(node, &[vhost.to_owned()])?.totals;
+    Ok(totals.iter().any(|(_, queue)| queue.messages > 0))
 }
 
 /// The contents of these virtual hosts.
