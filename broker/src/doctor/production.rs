@@ -75,7 +75,7 @@ fn add_users(node: &Node, usage: &mut Usage) {
         // `guest` has a check of its own.
         let is_tried = number < TRIED_USERS_MAX && user.name != GUEST;
         let mut guesses = KNOWN_PASSWORDS.into_iter().chain([user.name.as_str()]);
-        if is_tried && guesses.any(|guess| user.password.verify(guess.as_bytes())) {
+        if is_tried && guesses.any(|guess| user.hash_of(guess.as_bytes()).is_some()) {
             usage.guessable_users.push(user.name.to_string());
         }
     }

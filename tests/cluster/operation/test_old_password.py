@@ -115,6 +115,7 @@ def test_other_changes_of_the_password_end_the_old_one(cached, name):
         (lambda: api.put(f"/users/{name}", {"password": "third", "tags": ""}), ["third"]),
         # These keep the current hash.
         (lambda: api.put(f"/users/{name}", api.get(f"/users/{name}").json), ["first", "second"]),
+        (lambda: api.put(f"/users/{name}", {"password": "second", "tags": ""}), ["first", "second"]),
         (lambda: ctl(node, "set_user_tags", name, "monitoring"), ["first", "second"]),
         (lambda: ctl(node, "change_password", name, "second", "--keep-old"), ["first", "second"]),
     ):

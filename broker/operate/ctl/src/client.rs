@@ -1,6 +1,7 @@
 //! The client's entry point: parses the command line, sends the request and prints the reply.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use leveret_config::Config;
 use leveret_topology::Compatibility;
@@ -18,7 +19,7 @@ use crate::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
 use crate::reply::show;
 use crate::timeouts::{await_startup, poll_until_ready, timeout};
 use crate::tools::Tool;
-use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
+use crate::transport::{NoReply, Target, URI_VARIABLE, has_explicit_target, send};
 use crate::usage::{CommandLine, check, general_help, help, tip, unknown, usage_error, verb_help};
 use crate::{dry_run, eval, explain, offline, suggest, validate};
 
@@ -180,6 +181,9 @@ fn execute(
     let limit = timeout(invocation, verb);
     let mut reply = match request.verb.as_str() {
         dry_run::COMMAND => dry_run::run(&target, &request, limit),
+        "change_password" if request.flag("keep-old") => {
+            send_if_known("list_old_password_clients", &target, &request, limit)
+        }
         "await_startup" => return await_startup(&target, &request, limit),
         "wait" => return crate::wait::run(&target, &request, limit, console),
         "report" => return crate::report::run(&target, &request, console),
@@ -199,9 +203,10 @@ fn execute(
     };
     let remark = typed.zip(reply.as_mut().ok());
     let remark = remark.and_then(|(typed, reply)| explain::improve(reply, &typed, &target));
+    let is_answered = reply.is_ok();
     let names_obstacle = reply.as_ref().is_ok_and(dry_run::names_obstacle);
     let mut shown = show(&request, reply, invocation, format, console);
-    if request.verb == dry_run::COMMAND {
+    if is_answered && request.verb == dry_run::COMMAND {
         shown = dry_run::conclude(shown, names_obstacle);
     }
     if let Some(remark) = remark {
@@ -271,6 +276,28 @@ fn hash_password(request: &Request, console: &mut Console<'_>) -> Result<(), Fai
     };
     let hash = PasswordHash::new(password, salt, algorithm);
     print(console, &format!("{}\n", hash.to_base64()))
+}
+
+/// Sends a request only to a node that knows the command `probe`. An older node would ignore the
+/// request's switch, and do something else.
+fn send_if_known(
+    probe: &str,
+    target: &Target,
+    request: &Request,
+    limit: Duration,
+) -> Result<Reply, NoReply> {
+    let mut question = request.clone();
+    question.verb = probe.to_owned();
+    question.args.clear();
+    let mut reply = send(target, &question, limit)?;
+    if let Answer::Error(failure) = &mut reply.result
+        && failure.unknown_command() == Some(probe)
+    {
+        let text = "nothing was done: this node's release lacks that option. Upgrade it first";
+        *failure = Failure::new(exit::UNAVAILABLE, text);
+        return Ok(reply);
+    }
+    send(target, request, limit)
 }
 
 #[cfg(test)]

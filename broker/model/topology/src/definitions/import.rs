@@ -335,9 +335,10 @@ impl Plan<'_, '_> {
         };
         self.add(item, Command::PutUser(put));
         if item.get("old_password_hash").is_some() {
+            let hash = self.password_hash(item, "old_password_hash", None)?;
             let set = SetOldPassword {
                 user: name.clone(),
-                password: Some(self.password_hash(item, "old_password_hash", None)?),
+                password: Some(hash).filter(|hash| hash.id() != 0),
             };
             self.add(item, Command::SetOldPassword(set));
         }

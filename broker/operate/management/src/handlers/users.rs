@@ -90,7 +90,14 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
         (Some(password), None) => {
             let password = json::text(password, "password")?;
             let salt = call.api.metadata.salt();
-            Ok(call.operations().new_password(password, salt, named)?)
+            let fresh = call.operations().new_password(password, salt, named)?;
+            // Tools send the current password with every change, which must not end an old one.
+            let topology = call.topology();
+            let current = topology.user(call.param("user")).map(|user| &user.password);
+            let current = current.filter(|current| {
+                current.algorithm() == fresh.algorithm() && current.verify(password.as_bytes())
+            });
+            Ok(current.cloned().unwrap_or(fresh))
         }
         (None, Some(hash)) => {
             let hash = json::text(hash, "password_hash")?;
