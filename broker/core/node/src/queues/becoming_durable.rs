@@ -70,6 +70,15 @@ impl Queues {
             while queues.is_becoming_durable(id) && begun.age() < WAIT_TIMEOUT {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+            if queues.is_becoming_durable(id) {
+                let topology = queues.base.topology();
+                let queue = topology.queue_by_id(id);
+                tracing::warn!(
+                    queue = queue.map(|queue| queue.resource().to_string()),
+                    "a queue is not durable yet, although its declare has succeeded. Stop no node \
+                     until it is, because a restart could lose its messages"
+                );
+            }
             reply.answer(Answer::Ended);
         });
     }
