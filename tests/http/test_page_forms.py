@@ -218,12 +218,16 @@ def test_actions_on_messages_name_their_object_and_take_only_that(page, vhost, n
     tab, large = page.tab, b"x" * 60_000
     channel.declare("q")
     channel.confirm()
-    channel.put("q", large, *(b"%d" % number for number in range(2, 31)))
+    channel.put("q", b"taken", large, *(b"%d" % number for number in range(2, 31)))
     page.open(f"queues/{vhost}/q?tab=publish-and-get")
     form = page.unfold("Get messages")
     submit(page, form, "Get messages", "Nothing was changed.", Peek_from_position="5", Mode="ack_requeue_false")
     submit(page, form, "Get messages", Peek_from_position="1")
     asks(page, f"Remove the first message of the queue q in {name}?")
+    channel.call("basic.get", queue="q", no_ack=True)
+    page.agree("Remove")
+    expect(form).to_contain_text("Other messages are at the head of the queue now")
+    submit(page, form, "Get messages")
     page.agree("Remove")
     expect(form.get_by_label("Payload")).to_have_text(large.decode())
 

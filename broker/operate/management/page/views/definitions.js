@@ -1,9 +1,11 @@
 import { h, attempt, fill, offer, warning } from "../dom.js";
 import { confirmAndRun, question } from "../action.js";
-import { post, text } from "../api.js";
+import { get, post, text } from "../api.js";
 import { count, counted } from "../format.js";
 import { parse } from "../json.js";
 import { inVhost, seeVhosts, session } from "../main.js";
+
+const DRY_RUN_VERSION = 10;
 
 const listed = (title, lines, total = lines.length) => lines.length > 0 &&
   [h("p", {}, total > lines.length ? `${title}, ${count(lines.length)} of ${count(total)}:` : `${title}:`), h("pre", {}, lines.join("\n"))];
@@ -14,6 +16,8 @@ function importQuestion(name, target, { totals, replaced, replaces_own_user: rep
   return question(`Import ${name} into ${target}?`, [
     ...harmful("dropped_messages").map((policy) => h("b.bad", {}, `The ${policy.object} drops ${counted(policy.totals.dropped_messages, "message")}.`)),
     replacesOwn && h("b.bad", {}, "The file replaces your own password and tags, which can lock you out."),
+    ...policies.filter((policy) => policy.unknown_nodes?.length).map((policy) =>
+      h("b.bad", {}, `The ${policy.object} names ${policy.unknown_nodes.join(", ")}, which the cluster lacks. Other nodes would get the replicas.`)),
     ...harmful("moves").map((policy) => `The ${policy.object} moves ${counted(policy.totals.moves, "queue")}.`),
     (totals.unchecked_policies > 0 || harmful("uncounted_queues").length > 0) && h("span.warn", {}, "The effect of some policies is unknown. They may drop messages."),
     `Of its ${counted(totals.objects, "object")}, this adds ${count(totals.added)} and replaces ${count(totals.replaced)}. Existing queues and exchanges stay as they are.`,
@@ -37,6 +41,9 @@ export function definitions() {
       verb: "Import it",
       ask: async () => {
         if (!chosen) throw new Error("Choose a file first.");
+        // A load balancer could pass the dry run to a node that ignores `dry_run`, and imports.
+        const older = (await get("cluster-version")).nodes.find((node) => node.newest_version && node.newest_version < DRY_RUN_VERSION);
+        if (older) throw new Error(`Nothing was imported. Upgrade ${older.name} first, or use leveret ctl import_definitions.`);
         const plan = await post(`${where}?dry_run=true`, chosen);
         if (plan.totals.objects > 0) return importQuestion(chosen.name, target, plan);
         fill(result, listed("Warnings", plan.warnings));

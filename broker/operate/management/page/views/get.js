@@ -38,12 +38,16 @@ async function mayTake(where, mode, wanted) {
   const queue = await get(where);
   const harm = harmOf(mode, queue);
   if (!harm) return true;
-  /** @type {Message[]} */
-  const first = await get(`${where}/peek?count=${Math.min(wanted, PREVIEWS_MAX)}&truncate=8000`);
+  /** @type {() => Promise<Message[]>} */
+  const peek = () => get(`${where}/peek?count=${Math.min(wanted, PREVIEWS_MAX)}&truncate=8000`);
+  const first = await peek();
   const verb = mode.endsWith("false") ? "Remove" : "Get";
   const text = `${verb} the first ${wanted === 1 ? "message" : `${count(wanted)} messages`} of the queue ${queue.name} in ${queue.vhost}?`;
   const head = first.length > 0 && h("pre", {}, first.map((message, at) => `${at + 1}: ${previewText(message)}`).join("\n"));
-  return sure(question(text, [harm], head), verb);
+  if (!await sure(question(text, [harm], head), verb)) return false;
+  const contents = (/** @type {Message[]} */ messages) => JSON.stringify(messages.map(({ id, payload }) => [id, payload]));
+  if (contents(await peek()) !== contents(first)) throw new Error("Nothing was changed. Other messages are at the head of the queue now. Try again to see them.");
+  return true;
 }
 
 /** @type {(where: string, isPeek: boolean, position: number) => Promise<string>} */

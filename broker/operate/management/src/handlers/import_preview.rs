@@ -63,7 +63,10 @@ pub(super) fn preview(call: &Call, text: &str, vhost: Option<&str>) -> Result {
     }
     let effect = |step: &ImportStep| {
         let preview = call.api.metadata.preview_policy(&step.command).ok()?;
-        Some(json!({"object": step.object, "totals": preview["totals"]}))
+        Some(json!({
+            "object": step.object, "totals": preview["totals"],
+            "unknown_nodes": preview["unknown_nodes"],
+        }))
     };
     let effects: Vec<Value> = policies
         .iter()
