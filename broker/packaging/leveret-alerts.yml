@@ -20,7 +20,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Prometheus knows no Leveret node, so no other alert can fire.
-          description: Add each node's port 15692 to a scrape job named leveret.
+          description: Add each node's metrics port, 15692 or 15691 with TLS, to a scrape job named leveret.
 
       # Service discovery drops the target of a deleted pod. Its peers still report it.
       - alert: LeveretNodeDown

@@ -175,7 +175,10 @@ fn examine(matches: &ArgMatches, file: Option<&Path>) -> Result<Outcome, String>
     let named = matches.get_one::<String>("user");
     let user = match (named, &loaded) {
         (Some(name), _) => Some(SystemUser::named(name)?),
-        (None, Ok(loaded)) => node_files::data_dir(&loaded.config).and_then(SystemUser::of_data),
+        (None, Ok(loaded)) => {
+            let package_dir = system_dir(PACKAGE_DIR);
+            SystemUser::of_data(node_files::data_dir(&loaded.config).unwrap_or(&package_dir))
+        }
         (None, Err(_)) => None,
     };
     let mut other_user = None;

@@ -45,7 +45,7 @@ pub(crate) fn plan(
         let key = host.file(KEY_FILE);
         let is_missing = folder.read(&certificate)?.is_none() || folder.read(&key)?.is_none();
         let is_outdated = match after.own_files {
-            Some(_) => before.proxies != after.proxies,
+            Some(_) => has_new_names,
             None => has_new_names || expires_within(&folder.path(&certificate), RENEWAL_PERIOD),
         };
         // A certificate and its key change together.

@@ -212,10 +212,10 @@ impl Folder {
             Some(found) if found == wanted => None,
             _ if self.is_protected(name)? => {
                 let is_news = self.record.files.get(name) != Some(&wanted);
-                if is_news {
+                if is_news || self.path(&format!("{name}.new")).exists() {
                     self.notes.push(format!(
-                        "{} was edited, so it is unchanged. Merge {name}.new into it before you \
-                         copy it, or run again with --force to replace it.",
+                        "{} was edited, so it is unchanged. Merge {name}.new into it and delete \
+                         that before you copy it, or run again with --force to replace it.",
                         self.path(name).display()
                     ));
                 }

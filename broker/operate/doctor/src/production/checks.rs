@@ -328,7 +328,8 @@ fn operation(facts: &Facts, usage: &Usage) -> [Check; 2] {
                         .is_none_or(|age_ms| age_ms > SCRAPE_AGE_MS_MAX)
                 },
             ),
-            "Set prometheus.tcp.ip, let Prometheus scrape every node, and add leveret-alerts.yml.",
+            "Let Prometheus scrape every node, and add leveret-alerts.yml. For another host, set \
+             prometheus.ssl.ip or prometheus.tcp.ip.",
         ),
         check(
             "backup",
