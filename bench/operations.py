@@ -28,7 +28,7 @@ Step = tuple[str, int, Callable[[], object]]
 
 def command(broker: Broker, line: str) -> Callable[[], object]:
     node = broker.nodes[0]
-    words = [node.binary, *line.split(), "--data-dir", node.data_dir]
+    words = [str(node.binary), *line.split(), "--data-dir", str(node.data_dir)]
     return lambda: subprocess.run(words, check=True, capture_output=True)
 
 

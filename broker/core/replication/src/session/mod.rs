@@ -6,7 +6,7 @@
 //! like; the node passes on the leader's messages, and calls [`Session::set_leader`].
 //!
 //! Publishes and settles travel in numbered *batches*, which the session keeps until the leader
-//! reports them committed. Several connections can [share](open_batch) one. When the leader changes, the session *reattaches*: it reports its
+//! reports them committed. Several connections can share one. When the leader changes, the session *reattaches*: it reports its
 //! consumers and their unacked messages, and resends its uncommitted batches and pending requests.
 //!
 //! # Invariants

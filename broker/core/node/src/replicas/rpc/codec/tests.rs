@@ -165,6 +165,7 @@ fn node_queries_have_the_bytes_of_release_0_4_0() {
         NodeQuery::AuditList(Default::default()),
         NodeQuery::AuditCopy(Vec::new()),
         NodeQuery::WaitingParts,
+        NodeQuery::OldPasswordClients(None),
     ];
     for sample in samples {
         let released = match sample {
@@ -178,8 +179,9 @@ fn node_queries_have_the_bytes_of_release_0_4_0() {
                 r#"{"AuditList":{"user":null,"vhost":null,"search":null,"limit":null}}"#
             }
             NodeQuery::AuditCopy(..) => r#"{"AuditCopy":[]}"#,
-            // Version 10 adds this query.
+            // Version 10 adds these queries.
             NodeQuery::WaitingParts => r#""WaitingParts""#,
+            NodeQuery::OldPasswordClients(_) => r#"{"OldPasswordClients":null}"#,
         };
         assert_eq!(serde_json::to_string(&sample).unwrap(), released);
         let decoded: NodeQuery = serde_json::from_str(released).unwrap();
