@@ -1,12 +1,9 @@
 """Slows the syncs of real nodes down, with a preloaded library."""
 
-import shutil
 import subprocess
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
-
-from harness.switches import missing_tool
 
 # Delays each fdatasync by the milliseconds that the file SLOW_SYNC_FILE names, while it exists.
 SLOW_SYNC = """
@@ -28,8 +25,6 @@ int fdatasync(int fd) {
 
 def slow_syncs(nodes: Iterable[Any], folder: Path) -> Callable[[Any, int], object]:
     """Prepares nodes that have not started. Returns a function that sets a node's delay in milliseconds."""
-    if not shutil.which("cc"):
-        missing_tool("a slow disk needs a C compiler")
     library = folder / "slow_sync.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=SLOW_SYNC, text=True, check=True)
     for node in nodes:
