@@ -96,13 +96,17 @@ def latency(outcomes: Outcomes) -> str:
     return "\n\n".join([*charts, table([SATURATION], brokers, rows)])
 
 
+def version(setup: dict[str, str]) -> str:
+    """The release and the commit of a section's binary."""
+    release = re.match(r"\S+ ([^\s,]+)(?: \((commit \w+))?", setup["broker"])
+    return " at ".join(filter(None, release.groups())) if release else setup["broker"]
+
+
 def caption(setup: dict[str, str]) -> str:
     """The versions, the workers and the machine of a section."""
-    release = re.match(r"\S+ ([^\s,]+)(?: \((commit \w+))?", setup["broker"])
-    version = " at ".join(filter(None, release.groups())) if release else setup["broker"]
     workers = f"{setup['workers']} worker{'s' * (setup['workers'] != '1')} on each node"
     peers = f", beside {setup['peers']}" if setup["peers"] else ""
-    return f"Leveret {version} with {workers}{peers}. Machine: {setup['machine']}."
+    return f"Leveret {version(setup)} with {workers}{peers}. Machine: {setup['machine']}."
 
 
 def ceilings(outcomes: Outcomes) -> str:
@@ -119,7 +123,7 @@ def ceilings(outcomes: Outcomes) -> str:
 def headline(results: Results) -> str:
     """The README's rows. A figure of fewer than three rounds is left out."""
     rows = []
-    row_numbers: dict[str, list[str]] = {}
+    setups = []
     for name, section in SECTIONS.items():
         for load in section.loads:
             figure = load.figures[0]
@@ -130,13 +134,10 @@ def headline(results: Results) -> str:
             ours, theirs = (cell(outcomes.get(broker), figure, with_range=False) for broker in (LEVERET, RABBITMQ))
             factor = advantage(outcomes.get(LEVERET), outcomes.get(RABBITMQ), figure)
             rows.append([load.headline, ours, marked(theirs, factor)])
-            setup = results.setups[name]
-            row_numbers.setdefault(caption(setup | {"peers": setup["peers"].partition(" and ")[0]}), []).append(str(len(rows)))
-    if len(row_numbers) > 1:
-        captions = [f"- Row{'s' * (len(numbers) > 1)} {', '.join(numbers)}: {text}" for text, numbers in row_numbers.items()]
-    else:
-        captions = list(row_numbers)
-    return "\n".join([table(["median of three rounds"], [LEVERET, RABBITMQ], rows), "", *captions])
+            setups.append(results.setups[name])
+    releases = " and ".join(sorted({version(setup).split()[0] for setup in setups}))
+    machines = " or ".join(sorted({setup["machine"] for setup in setups}))
+    return f"{table(['median of three rounds'], [LEVERET, RABBITMQ], rows)}\n\nLeveret {releases} on {machines}."
 
 
 def block(name: str, results: Results) -> str:

@@ -91,7 +91,7 @@ def test_each_table_names_its_own_build_and_workers(root, measure):
     results = Results.load(root)
     old, new = "Leveret 1.0 with 7 workers on each node. Machine: ", "Leveret 2.0 at commit abc with 4 workers on each node. Machine: "
     assert old in tables.block("one-node", results) and new in tables.block("fleet", results)
-    assert f"- Row 1: {old}" in pages(root)["README.md"] and f"- Row 2: {new}" in pages(root)["README.md"]
+    assert "Leveret 1.0 and 2.0 on " in pages(root)["README.md"]
     measure("fleet", [], "--new")
     assert list(Results.load(root).sections) == ["fleet"]
     assert "`bench/measure figures one-node` writes it" in pages(root)["docs/reference/benchmarks.md"]

@@ -22,6 +22,7 @@ def test_each_release_begins_with_a_summary_of_at_most_ten_lines():
         assert 5 <= len(summary) <= 10, version
 
 
-def test_readme_begins_with_the_commands_to_run_and_to_test():
-    first_screen = (ROOT / "README.md").read_text().partition("![")[0].splitlines()[:24]
-    assert {"cargo run --release", "tests/run"} <= set(first_screen)
+def test_readme_begins_with_the_commands_to_run_to_publish_and_to_test():
+    first_screen = (ROOT / "README.md").read_text().partition("![")[0].splitlines()[:32]
+    commands = ["cargo run --release", "leveret publish hello 'Hello, world'", "tests/run"]
+    assert [line for line in first_screen if line in commands] == commands
