@@ -13,7 +13,7 @@ use crate::{Diagnosis, Finding, diagnose};
 const COMPUTES: [&str; 3] = ["compute.host1", "compute.host2", "compute.host3"];
 /// The notices of a healthy day: notifications, the queues of former processes, casts without a
 /// listener, and replies to callers that have left.
-const NOISE: usize = 4;
+const NOISE: usize = 3;
 
 struct Cloud {
     facts: Facts,

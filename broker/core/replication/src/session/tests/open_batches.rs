@@ -171,5 +171,6 @@ fn full_batch_leaves_before_the_turn_ends() {
     let messages = take_sent(&sent).into_iter().flatten().map(|batch| batch.1);
     let messages = Vec::from_iter(messages);
     assert_eq!(messages.iter().sum::<u32>(), 100 * publishes.len() as u32);
-    assert!(messages.iter().all(|count| *count <= 1500), "{messages:?}");
+    // The 17th submission of 4,000 bytes fills a batch.
+    assert!(messages.iter().all(|count| *count <= 1700), "{messages:?}");
 }
