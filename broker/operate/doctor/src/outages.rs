@@ -11,8 +11,8 @@ use crate::tests::{node, queue};
 use crate::{Diagnosis, Finding, diagnose};
 
 const COMPUTES: [&str; 3] = ["compute.host1", "compute.host2", "compute.host3"];
-/// The notices of a healthy day: notifications, the queues of former processes, casts without a
-/// listener, and replies to callers that have left.
+/// The notices of a healthy day: notifications, the queues of former processes, and casts without a
+/// listener.
 const NOISE: usize = 3;
 
 struct Cloud {
