@@ -11,6 +11,9 @@ use crate::wire::{FieldValue, Properties, STAMP_BYTES, Table};
 
 /// `rabbit_transient_queues_ttl` of oslo.messaging, ms.
 const REPLY_EXPIRES_MS: i64 = 1_800_000;
+/// `rpc_conn_pool_size` of oslo.messaging. A reply holds its connection until the confirm, so a
+/// smaller pool would limit the calls in flight.
+const POOL_SIZE: u64 = 30;
 
 /// An RPC scenario.
 #[derive(Debug, Clone, Serialize)]
@@ -62,7 +65,7 @@ impl RpcPlan {
             rate: flags.count("rate", 0)? as f64,
             servers: bounded(flags, "servers", 1, 10_000)?,
             request_queues: bounded(flags, "request-queues", 1, 10_000)?,
-            reply_connections: bounded(flags, "reply-connections", 4, 1000)?,
+            reply_connections: bounded(flags, "reply-connections", POOL_SIZE, 1000)?,
             size: bounded(flags, "size", 512, 100_000)?,
             durable: flags.switch("durable"),
             prefetch: bounded(flags, "prefetch", 0, u64::from(u16::MAX))? as u16,
