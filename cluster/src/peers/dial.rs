@@ -403,7 +403,7 @@ impl Drop for Registered<'_> {
 async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected: Connected) {
     let peer = PeerId::from(&connected.hello);
     let bounds = inner.bounds.of(purpose);
-    let (sender, writer) = FrameSender::new(connected.write, bounds);
+    let (sender, writer) = FrameSender::new(connected.write, bounds, connected.integrity);
     let link = Link::new(peer.clone(), purpose, sender, Repeats::new(inner));
     let contact = ContactRecorder {
         inner: Arc::clone(inner),
@@ -435,7 +435,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
     if purpose == Purpose::Raft {
         inner.board.set(PeerState::Up, &peer);
     }
-    let mut reader = FrameReader::new(connected.read);
+    let mut reader = FrameReader::new(connected.read, connected.integrity);
     let ended = async {
         loop {
             while let Some(frame) = reader.buffered()? {
@@ -489,9 +489,9 @@ pub(super) async fn ask(
     let connected = connect(inner, address, Purpose::Founding, &mut None, judge).await?;
     inner.versions.record_asked(&connected.hello);
     let peer = PeerId::from(&connected.hello);
-    let (sender, writer) = FrameSender::new(connected.write, inner.bounds);
+    let (sender, writer) = FrameSender::new(connected.write, inner.bounds, connected.integrity);
     let link = Link::new(peer.clone(), Purpose::Founding, sender, Repeats::default());
-    let mut reader = FrameReader::new(connected.read);
+    let mut reader = FrameReader::new(connected.read, connected.integrity);
     let answer = link.begin(Lane::Bulk, kind, 0, body)?;
     let read = async {
         while let Ok(Some(frame)) = reader.next().await {

@@ -153,7 +153,12 @@ pub(super) async fn shake_over(
 
 /// Gives a connection to its handler.
 pub(super) fn admit(inner: Arc<Inner>, address: std::net::SocketAddr, connected: Connected) {
-    let Connected { hello, read, write } = connected;
+    let Connected {
+        hello,
+        read,
+        write,
+        integrity,
+    } = connected;
     let purpose = hello.purpose;
     let peer = PeerId::from(&hello);
     let entry = match purpose {
@@ -168,7 +173,7 @@ pub(super) fn admit(inner: Arc<Inner>, address: std::net::SocketAddr, connected:
         let task = leveret_host::spawn(relay::serve(inner, Arc::clone(entry), read, write));
         return entry.keep(task.abort_handle());
     }
-    let (sender, writer) = FrameSender::new(write, inner.bounds);
+    let (sender, writer) = FrameSender::new(write, inner.bounds, integrity);
     if let (Purpose::Raft, Some(entry)) = (purpose, &entry) {
         entry.reverse.set_inbound(sender.clone());
     }
@@ -184,7 +189,7 @@ pub(super) fn admit(inner: Arc<Inner>, address: std::net::SocketAddr, connected:
         peer: peer.clone(),
         purpose,
         versions: hello.versions(),
-        reader: FrameReader::new(read),
+        reader: FrameReader::new(read, integrity),
         answers: Answers(sender.clone()),
         contact,
     };

@@ -17,6 +17,7 @@ use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, ConnectionCommon, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::frame::Integrity;
 use super::tls::Tls;
 use super::{Stream, tls_stream};
 use crate::version::VersionRange;
@@ -49,6 +50,16 @@ pub(super) enum Protection {
     Certificates,
     /// TLS, with the keying material that the proofs cover.
     Bound([u8; 32]),
+}
+
+impl Protection {
+    /// Release 0.6.0 expects checksums inside TLS too.
+    pub(super) fn integrity(&self) -> Integrity {
+        match self {
+            Protection::Plain | Protection::Certificates => Integrity::Checksums,
+            Protection::Bound(_) => Integrity::Tls,
+        }
+    }
 }
 
 impl Encryption {

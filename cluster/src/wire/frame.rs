@@ -6,14 +6,14 @@
 //!  | u32, body | u8   | u8    | u16    | u64  | u32       | length bytes
 //! ```
 //!
-//! Integers are little-endian. The checksum covers the first 16 bytes and the body. An oversized
-//! frame, unknown flags or a wrong checksum close the connection, because later bytes cannot be
-//! trusted. A large body is fragmented; see [`super::pieces`].
+//! Integers are little-endian. The checksum covers the first 16 bytes and the body. It is zero where
+//! TLS checks the bytes; see [`Integrity`]. An oversized frame, unknown flags or a wrong checksum
+//! close the connection, because later bytes cannot be trusted. A large body is fragmented; see
+//! [`super::pieces`].
 
 use std::io;
 
 use bytes::{Bytes, BytesMut};
-use leveret_host::blocking::run_blocking;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::pieces::{Joiner, PIECE_BYTES, cut};
@@ -46,6 +46,15 @@ pub mod flags {
     pub(crate) const REPEATS: u8 = 32;
     /// The mask of all defined flags.
     pub const KNOWN: u8 = REQUEST | ANSWER | FAILED | PIECE | LAST | REPEATS;
+}
+
+/// What detects a changed byte on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Integrity {
+    /// The checksum of each frame.
+    Checksums,
+    /// TLS alone, which saves both nodes a pass over each body.
+    Tls,
 }
 
 /// A frame's header.
@@ -157,7 +166,7 @@ pub struct OutFrame {
 }
 
 impl OutFrame {
-    /// Encodes the header and computes the checksum, which reads the body once.
+    /// Encodes the header without its checksum, which the writer adds if the connection needs it.
     ///
     /// # Errors
     /// The body is longer than `BODY_BYTES_MAX`.
@@ -170,7 +179,7 @@ impl OutFrame {
         if length <= PIECE_BYTES {
             return Ok(OutFrame::encode(header, body, length));
         }
-        run_blocking(length, || OutFrame::encode_fragments(header, &body))
+        OutFrame::encode_fragments(header, &body)
     }
 
     fn encode_fragments(header: Header, body: &Body) -> Result<OutFrame, FrameError> {
@@ -203,13 +212,6 @@ impl OutFrame {
         head[5] = header.flags;
         head[6..8].copy_from_slice(&header.group.to_le_bytes());
         head[8..16].copy_from_slice(&header.id.to_le_bytes());
-        let crc = body
-            .parts()
-            .iter()
-            .fold(crc32c::crc32c(&head[..16]), |crc, part| {
-                crc32c::crc32c_append(crc, part)
-            });
-        head[16..20].copy_from_slice(&crc.to_le_bytes());
         OutFrame {
             head,
             body,
@@ -217,6 +219,17 @@ impl OutFrame {
             more: Vec::new(),
             sequence: None,
         }
+    }
+
+    /// The header with its checksum, for which the body is read once.
+    pub(super) fn checked_head(&self) -> [u8; HEADER_BYTES] {
+        let mut head = self.head;
+        let mut crc = crc32c::crc32c(&head[..16]);
+        for part in self.body.parts() {
+            crc = crc32c::crc32c_append(crc, part);
+        }
+        head[16..].copy_from_slice(&crc.to_le_bytes());
+        head
     }
 
     /// Lets the frame change places with those of its group that are in another sequence. It keeps
@@ -259,9 +272,9 @@ impl OutFrame {
         false
     }
 
-    /// All bytes in one buffer: a copy, for tests and tools.
+    /// All bytes in one buffer, with checksums: a copy, for tests and tools.
     pub fn to_vec(&self) -> Vec<u8> {
-        let mut out = self.head.to_vec();
+        let mut out = self.checked_head().to_vec();
         for part in self.body.parts() {
             out.extend_from_slice(part);
         }
@@ -276,19 +289,21 @@ impl OutFrame {
 struct Parsed {
     header: Header,
     length: usize,
-    /// The checksum of the bytes that have arrived.
-    running_crc: u32,
+    /// The checksum of the bytes that have arrived, if the connection has checksums.
+    running_crc: Option<u32>,
     crc: u32,
 }
 
 impl Parsed {
     /// Adds bytes of the body to the checksum, while they are still in the processor's cache.
     fn add(&mut self, bytes: &[u8]) {
-        self.running_crc = crc32c::crc32c_append(self.running_crc, bytes);
+        if let Some(crc) = &mut self.running_crc {
+            *crc = crc32c::crc32c_append(*crc, bytes);
+        }
     }
 }
 
-fn parse(head: &[u8; HEADER_BYTES]) -> Result<Parsed, FrameError> {
+fn parse(head: &[u8; HEADER_BYTES], integrity: Integrity) -> Result<Parsed, FrameError> {
     let [l0, l1, l2, l3, kind, flags, g0, g1, id @ .., c0, c1, c2, c3] = *head;
     let length = u32::from_le_bytes([l0, l1, l2, l3]);
     if length as usize > BODY_BYTES_MAX {
@@ -306,7 +321,7 @@ fn parse(head: &[u8; HEADER_BYTES]) -> Result<Parsed, FrameError> {
     Ok(Parsed {
         header,
         length: length as usize,
-        running_crc: crc32c::crc32c(&head[..16]),
+        running_crc: (integrity == Integrity::Checksums).then(|| crc32c::crc32c(&head[..16])),
         crc: u32::from_le_bytes([c0, c1, c2, c3]),
     })
 }
@@ -320,17 +335,12 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Frame, usize)>, FrameError> {
     let Some((head, rest)) = bytes.split_first_chunk() else {
         return Ok(None);
     };
-    let parsed = parse(head)?;
+    let mut parsed = parse(head, Integrity::Checksums)?;
     let Some(body) = rest.get(..parsed.length) else {
         return Ok(None);
     };
-    if crc32c::crc32c_append(parsed.running_crc, body) != parsed.crc {
-        return Err(FrameError::Checksum);
-    }
-    let frame = Frame {
-        header: parsed.header,
-        body: Bytes::copy_from_slice(body),
-    };
+    parsed.add(body);
+    let frame = finish(&parsed, Bytes::copy_from_slice(body))?;
     Ok(Some((frame, HEADER_BYTES + parsed.length)))
 }
 
@@ -340,6 +350,7 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Frame, usize)>, FrameError> {
 /// of a large body is read directly into its own buffer.
 pub(crate) struct FrameReader<R> {
     stream: R,
+    integrity: Integrity,
     chunk: BytesMut,
     /// A large body that is being read.
     large: Option<(Parsed, BytesMut)>,
@@ -350,9 +361,10 @@ pub(crate) struct FrameReader<R> {
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Reads from `stream`.
-    pub fn new(stream: R) -> Self {
+    pub fn new(stream: R, integrity: Integrity) -> Self {
         FrameReader {
             stream,
+            integrity,
             chunk: BytesMut::with_capacity(CHUNK_BYTES),
             large: None,
             joiner: Joiner::default(),
@@ -390,7 +402,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let Some((head, rest)) = self.chunk.split_first_chunk() else {
             return Ok(None);
         };
-        let mut parsed = parse(head)?;
+        let mut parsed = parse(head, self.integrity)?;
         if let Some(body) = rest.get(..parsed.length) {
             parsed.add(body);
             let body = Bytes::copy_from_slice(body);
@@ -459,7 +471,7 @@ fn advance(buffer: &mut BytesMut, count: usize) {
 }
 
 fn finish(parsed: &Parsed, body: Bytes) -> Result<Frame, FrameError> {
-    if parsed.running_crc != parsed.crc {
+    if parsed.running_crc.is_some_and(|crc| crc != parsed.crc) {
         return Err(FrameError::Checksum);
     }
     let header = parsed.header;
@@ -526,7 +538,7 @@ mod tests {
                         .expect("room");
                 }
             });
-            let mut reader = FrameReader::new(read);
+            let mut reader = FrameReader::new(read, Integrity::Checksums);
             for body in &bodies {
                 let frame = reader.next().await.expect("a frame").expect("not the end");
                 assert!(frame.body == body[..]);
@@ -542,7 +554,7 @@ mod tests {
         for body in [10, 100_000] {
             let whole = frame(1, &vec![1; body]);
             for cut in [1, 19, 20, 25, whole.len() - 1] {
-                let mut reader = FrameReader::new(&whole[..cut]);
+                let mut reader = FrameReader::new(&whole[..cut], Integrity::Checksums);
                 let error = reader.next().await.expect_err("a part");
                 assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "{cut}");
             }

@@ -55,7 +55,7 @@ pub fn frames(data: &[u8]) -> usize {
         }
     };
     for piece in [1, 7, data.len().max(1)] {
-        let mut reader = frame::FrameReader::new(Pieces(&data, piece));
+        let mut reader = frame::FrameReader::new(Pieces(&data, piece), frame::Integrity::Checksums);
         let read = futures_util::FutureExt::now_or_never(async {
             let mut read = Vec::new();
             loop {

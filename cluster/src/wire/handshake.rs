@@ -28,6 +28,7 @@ use leveret_bytes::DataFeature;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::encryption::{Encryption, Protection, TLS_PREFIX};
+use super::frame::Integrity;
 use super::hello::{Cookie, HELLO_BYTES_MAX, Hello, PROOF_BYTES, Role};
 use super::{ReadHalf, Stream, WriteHalf};
 use crate::raft::codec::Malformed;
@@ -93,6 +94,8 @@ pub struct Connected {
     pub read: ReadHalf,
     /// The write half.
     pub write: WriteHalf,
+    /// Whether the frames have checksums.
+    pub integrity: Integrity,
 }
 
 /// Runs the dialler's side on a stream to `host`. `judge` may reject the peer with a reason.
@@ -137,7 +140,12 @@ pub async fn dial(
     let verdict = judge(&hello);
     put(&mut write, &encode_verdict(&verdict)).await?;
     let hello = agree(hello, verdict, their_verdict)?;
-    Ok(Connected { hello, read, write })
+    Ok(Connected {
+        hello,
+        read,
+        write,
+        integrity: protection.integrity(),
+    })
 }
 
 /// An accepted connection whose dialler has sent its proof. Nothing is authenticated yet.
@@ -249,7 +257,12 @@ impl Unproved {
             Err(_) => None,
         };
         let hello = agree(self.hello, verdict, their_verdict)?;
-        Ok(Connected { hello, read, write })
+        Ok(Connected {
+            hello,
+            read,
+            write,
+            integrity: self.protection.integrity(),
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time;
 
-use super::frame::OutFrame;
+use super::frame::{Integrity, OutFrame};
 use super::hello::Purpose;
 use super::lane::Queue;
 use super::yielding::ByteSlice;
@@ -174,6 +174,7 @@ impl FrameSender {
     pub fn new<W>(
         stream: W,
         bounds: LaneBounds,
+        integrity: Integrity,
     ) -> (
         FrameSender,
         impl Future<Output = io::Result<()>> + Send + use<W>,
@@ -187,7 +188,7 @@ impl FrameSender {
             frames: Notify::new(),
             room: Notify::new(),
         }));
-        (sender.clone(), sender.write(stream))
+        (sender.clone(), sender.write(stream, integrity))
     }
 
     fn bound(&self, lane: Lane) -> usize {
@@ -366,7 +367,11 @@ impl FrameSender {
         }
     }
 
-    async fn write<W: AsyncWrite + Send + Unpin>(self, mut stream: W) -> io::Result<()> {
+    async fn write<W: AsyncWrite + Send + Unpin>(
+        self,
+        mut stream: W,
+        integrity: Integrity,
+    ) -> io::Result<()> {
         let _end = AbortOnDrop(&self);
         let mut batch = Vec::new();
         let mut batcher = YieldBatcher {
@@ -375,6 +380,11 @@ impl FrameSender {
         };
         let (mut slice, mut written) = (ByteSlice::FIRST, 0);
         while self.gather(&mut batch, &mut batcher).await {
+            if integrity == Integrity::Checksums {
+                for (_, frame) in &mut batch {
+                    frame.head = frame.checked_head();
+                }
+            }
             let mut slices = Vec::with_capacity(2 * batch.len());
             for (_, frame) in &batch {
                 leveret_host::frame_sent(&frame.head);
@@ -445,7 +455,7 @@ mod tests {
     #[tokio::test]
     async fn urgent_lane_goes_first_and_lanes_are_fifo() {
         let (write, read) = tokio::io::duplex(1 << 20);
-        let (sender, writer) = FrameSender::new(write, LaneBounds::default());
+        let (sender, writer) = FrameSender::new(write, LaneBounds::default(), Integrity::Checksums);
         for id in 0..100 {
             sender
                 .try_send(Lane::Bulk, frame(id, 10_000))
@@ -460,7 +470,7 @@ mod tests {
             Err(SendError::Closed)
         );
         let written = tokio::spawn(writer);
-        let mut reader = FrameReader::new(read);
+        let mut reader = FrameReader::new(read, Integrity::Checksums);
         let mut ids = Vec::new();
         while let Some(frame) = reader.next().await.expect("frames") {
             ids.push(frame.header.id);
@@ -470,17 +480,37 @@ mod tests {
         assert_eq!(ids, expected);
     }
 
+    #[tokio::test]
+    async fn frame_has_a_checksum_only_without_tls() {
+        for integrity in [Integrity::Checksums, Integrity::Tls] {
+            let (write, mut read) = tokio::io::duplex(1 << 16);
+            let (sender, writer) = FrameSender::new(write, LaneBounds::default(), integrity);
+            sender.try_send(Lane::Bulk, frame(1, 100)).expect("room");
+            sender.close();
+            writer.await.expect("no error");
+            let mut bytes = Vec::new();
+            let received = tokio::io::AsyncReadExt::read_to_end(&mut read, &mut bytes);
+            received.await.expect("bytes");
+            assert_eq!(bytes[16..20] == [0; 4], integrity == Integrity::Tls);
+            let intact = FrameReader::new(&bytes[..], integrity).next().await;
+            assert_eq!(intact.expect("no error").expect("a frame").body.len(), 100);
+            bytes[50] ^= 1;
+            let changed = FrameReader::new(&bytes[..], integrity).next().await;
+            assert_eq!(changed.is_err(), integrity == Integrity::Checksums);
+        }
+    }
+
     /// A vote enters the urgent lane while a 60 MB frame is being written.
     #[tokio::test]
     async fn urgent_frame_overtakes_large_frame() {
         let (write, read) = tokio::io::duplex(1 << 16);
-        let (sender, writer) = FrameSender::new(write, LaneBounds::default());
+        let (sender, writer) = FrameSender::new(write, LaneBounds::default(), Integrity::Checksums);
         let large = frame(1, 60_000_000);
         assert_eq!(large.len(), large.to_vec().len());
         sender.try_send(Lane::Bulk, large).expect("room");
         sender.try_send(Lane::Bulk, frame(2, 5)).expect("room");
         let writer = tokio::spawn(writer);
-        let mut reader = FrameReader::new(read);
+        let mut reader = FrameReader::new(read, Integrity::Checksums);
         while reader.bytes() < 5_000_000 {
             assert!(reader.advance().await.expect("bytes"));
             assert_eq!(reader.buffered().expect("frames"), None);
@@ -502,9 +532,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn deferred_frame_is_sent_with_next_frame_or_after_delay() {
         let (write, read) = tokio::io::duplex(1 << 16);
-        let (sender, writer) = FrameSender::new(write, LaneBounds::default());
+        let (sender, writer) = FrameSender::new(write, LaneBounds::default(), Integrity::Checksums);
         tokio::spawn(writer);
-        let mut reader = FrameReader::new(read);
+        let mut reader = FrameReader::new(read, Integrity::Checksums);
         let begun = time::Instant::now();
         for id in [1, 2] {
             let sent = sender.try_send_later(Lane::Bulk, frame(id, 10));
@@ -535,7 +565,7 @@ mod tests {
             urgent_bytes: 100,
             bulk_bytes: 5000,
         };
-        let (sender, writer) = FrameSender::new(write, bounds);
+        let (sender, writer) = FrameSender::new(write, bounds, Integrity::Checksums);
         for id in 0..3 {
             sender.try_send(Lane::Bulk, frame(id, 2000)).expect("room");
         }
@@ -556,7 +586,7 @@ mod tests {
             other.try_send(Lane::Bulk, frame(6, 2000))
         });
         tokio::spawn(writer);
-        let mut reader = FrameReader::new(read);
+        let mut reader = FrameReader::new(read, Integrity::Checksums);
         let mut ids = Vec::new();
         for _ in 0..5 {
             let frame = reader.next().await.expect("frames").expect("a frame");
@@ -573,7 +603,7 @@ mod tests {
             urgent_bytes: 1,
             bulk_bytes: 1,
         };
-        let (sender, writer) = FrameSender::new(write, bounds);
+        let (sender, writer) = FrameSender::new(write, bounds, Integrity::Checksums);
         sender.try_send(Lane::Bulk, frame(1, 1000)).expect("room");
         let other = sender.clone();
         let waits = tokio::spawn(async move {
