@@ -17,7 +17,8 @@ ROUND_TRIPS_OF_A_CALL = 4
 def limit(trial: Trial, flags: str) -> Report:
     """A measurement of `leveret-bench limit` for the size of a call's messages."""
     with tempfile.NamedTemporaryFile() as file:
-        line = f"limit {flags} --size {CALL_BYTES} --time {trial.seconds(0.5)}"
+        # The system counts CPU time in ticks of 10 ms, so a tiny trial cannot shorten this.
+        line = f"limit {flags} --size {CALL_BYTES} --time 0.5"
         output_of([trial.generator, *shlex.split(line), "--dir", trial.broker.work, "--json", file.name])
         return dict(json.loads(Path(file.name).read_text()))
 
