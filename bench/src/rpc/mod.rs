@@ -21,6 +21,7 @@ use crate::error::{Error, Result};
 use crate::integrity::Verdict;
 use crate::load::{self, Counts, Goal, Ledger, Outcome, Pace, Shared, Watch};
 use crate::net::{Client, QueueOptions};
+use crate::scenario::raise_descriptor_limit;
 use crate::stats::Latency;
 use crate::stats::procfs::Broker;
 use crate::stop;
@@ -34,6 +35,7 @@ use server::Server;
 /// # Errors
 /// A connection failed, or the broker broke the protocol.
 pub fn run(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
+    raise_descriptor_limit();
     let Some(bulk) = plan.bulk_plan()? else {
         return call(plan, broker, progress, || {});
     };
