@@ -6,8 +6,8 @@
 //!  | u32, body | u8   | u8    | u16    | u64  | u32       | length bytes
 //! ```
 //!
-//! Integers are little-endian. The checksum covers the first 16 bytes and the body. It is zero where
-//! TLS checks the bytes; see [`Integrity`]. An oversized frame, unknown flags or a wrong checksum
+//! Integers are little-endian. The checksum covers the first 16 bytes and the body. It is zero on
+//! a connection with [`Integrity::Tls`]. An oversized frame, unknown flags or a wrong checksum
 //! close the connection, because later bytes cannot be trusted. A large body is fragmented; see
 //! [`super::pieces`].
 

@@ -387,7 +387,7 @@ impl FrameSender {
             }
             let mut slices = Vec::with_capacity(2 * batch.len());
             for (_, frame) in &batch {
-                leveret_host::frame_sent(&frame.head);
+                leveret_host::frame_sent(&frame.head, frame.body.parts());
                 slices.push(IoSlice::new(&frame.head));
                 let parts = frame.body.parts().iter();
                 slices.extend(
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frame_has_a_checksum_only_without_tls() {
+    async fn checksum_is_written_and_checked_only_where_the_connection_needs_it() {
         for integrity in [Integrity::Checksums, Integrity::Tls] {
             let (write, mut read) = tokio::io::duplex(1 << 16);
             let (sender, writer) = FrameSender::new(write, LaneBounds::default(), integrity);

@@ -82,7 +82,7 @@ pub trait Host: Send + Sync {
     fn reached(&self, branch: &'static str);
 
     /// See [`frame_sent`].
-    fn frame_sent(&self, header: &[u8]);
+    fn frame_sent(&self, header: &[u8], body: &[bytes::Bytes]);
 }
 
 thread_local! {
@@ -122,11 +122,10 @@ pub fn reached(branch: &'static str) {
     }
 }
 
-/// Shows a simulated host the header of a frame for another node, which its network sees only
-/// encrypted.
+/// Shows a simulated host a frame for another node, which its network sees only encrypted.
 #[inline]
-pub fn frame_sent(header: &[u8]) {
+pub fn frame_sent(header: &[u8], body: &[bytes::Bytes]) {
     if let Some(host) = current() {
-        host.frame_sent(header);
+        host.frame_sent(header, body);
     }
 }

@@ -116,10 +116,12 @@ impl Host for SimHost {
         meter::uncounted(|| trace::reached(&format!("branch: {branch}")));
     }
 
-    fn frame_sent(&self, header: &[u8]) {
+    fn frame_sent(&self, header: &[u8], body: &[bytes::Bytes]) {
         meter::count_frame();
-        // The header has the checksum of the frame's body.
-        meter::uncounted(|| trace::digest_bytes(header));
+        meter::uncounted(|| {
+            trace::digest_bytes(header);
+            body.iter().for_each(|part| trace::digest_bytes(part));
+        });
     }
 
     fn network(&self) -> &dyn Network {
