@@ -3,6 +3,7 @@
 import subprocess
 
 import pytest
+from harness.authority import Authority
 from harness.bridge import until
 from harness.cluster import ctl
 from harness.doctor import connect
@@ -65,6 +66,23 @@ def test_possible_migration_passes_and_nothing_changes(brokers, rehearse, tmp_pa
         assert "Both brokers are ready" in rehearse(*words, code=0)
     assert [side.api.get("/definitions").json for side in brokers] == before
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("has_tls_for_amqp", [False, True])
+def test_https_address_never_uses_a_plain_listener(launch, brokers, tmp_path, has_tls_for_amqp):
+    authority, port = Authority(tmp_path, "one"), free_port()
+    certificate, key = map(str, authority.server())
+    settings = {"management.ssl.port": port, "management.ssl.ip": "127.0.0.1", "management.ssl.certfile": certificate, "management.ssl.keyfile": key}
+    if has_tls_for_amqp:
+        settings |= {"listeners.ssl.1": f"127.0.0.1:{free_port()}", "ssl_options.certfile": certificate, "ssl_options.keyfile": key}
+    new = start(launch, f"https-{has_tls_for_amqp}", **settings)
+    source = f"amqp+http://guest:guest@127.0.0.1:{brokers[0].api.port}"
+    destination = f"amqp+https://guest:guest@127.0.0.1:{port}?cacertfile={authority.pem}"
+    command = [new.server.binary, "migrate", "--dry-run", "--from", source, "--to", destination, "--state", tmp_path / "state"]
+    with new.server:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    is_refused = "has no TLS listener for the protocol amqp" in done.stdout + done.stderr
+    assert (done.returncode, is_refused) == ((0, False) if has_tls_for_amqp else (1, True)), done
 
 
 def test_unusable_addresses_and_state_file(brokers, rehearse, tmp_path):

@@ -145,13 +145,13 @@ impl Http {
         }
     }
 
-    /// The AMQP URI of the same node. Prefers a TLS listener if the HTTP API uses TLS.
+    /// The AMQP URI of the same node.
     ///
     /// # Errors
-    /// The broker is unreachable or has no AMQP listener.
+    /// The broker is unreachable or has no suitable AMQP listener.
     pub async fn amqp(&self) -> Result<Uri, String> {
         let overview = self.get("/overview").await?;
-        self.listener(&overview, "amqp").ok_or_else(|| {
+        self.listener(&overview, "amqp")?.ok_or_else(|| {
             format!(
                 "{} names no listener for AMQP (is the user an administrator?)",
                 self.address.place()
@@ -160,7 +160,10 @@ impl Http {
     }
 
     /// The URI of the same node's listener for a protocol, given the node's `/overview`.
-    pub fn listener(&self, overview: &Value, protocol: &str) -> Option<Uri> {
+    ///
+    /// # Errors
+    /// The address asks for TLS, and the protocol has only a plain listener.
+    pub fn listener(&self, overview: &Value, protocol: &str) -> Result<Option<Uri>, String> {
         let node = text(overview, "node");
         let listeners = overview.get("listeners").and_then(Value::as_array);
         let port_of = |protocol: &str| {
@@ -170,11 +173,16 @@ impl Http {
         };
         let plain = port_of(protocol).map(|port| (port, false));
         let tls = port_of(&format!("{protocol}/ssl")).map(|port| (port, true));
-        let (port, tls) = match self.address.tls().is_some() {
-            true => tls.or(plain),
-            false => plain.or(tls),
-        }?;
-        Some(self.address.amqp(port, tls))
+        let needs_tls = self.address.tls().is_some();
+        if needs_tls && tls.is_none() && plain.is_some() {
+            return Err(format!(
+                "{} has no TLS listener for the protocol {protocol}, which amqp+https needs. Add \
+                 one, or use amqp+http to send the password and the messages unencrypted",
+                self.address.place()
+            ));
+        }
+        let chosen = if needs_tls { tls } else { plain.or(tls) };
+        Ok(chosen.map(|(port, tls)| self.address.amqp(port, tls)))
     }
 
     /// Whether the user has the `impersonator` tag, which preserving another user's `user_id`

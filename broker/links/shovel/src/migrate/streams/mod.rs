@@ -75,7 +75,7 @@ impl<'a> Streams<'a> {
             return Ok(None);
         };
         let overview = source.get("/overview").await?;
-        let Some(listener) = source.listener(&overview, "stream") else {
+        let Some(listener) = source.listener(&overview, "stream")? else {
             return Ok(None);
         };
         if matches!(source.status(&tracking_path(any)).await?, 404 | 405) {
@@ -249,7 +249,8 @@ impl<'a> Streams<'a> {
 
 /// Says how the clients of the stream protocol move with a bridge, if the source may have any.
 pub async fn warn_of_bridge(source: &Http, vhost: Option<&str>) -> Option<()> {
-    source.listener(&source.get("/overview").await.ok()?, "stream")?;
+    let overview = source.get("/overview").await.ok()?;
+    source.listener(&overview, "stream").ok()??;
     let queues = queues::list(source, vhost).await.ok()?;
     let stream = queues.iter().find(|queue| queue.is_stream)?;
     line(&format!(
