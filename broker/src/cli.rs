@@ -215,7 +215,7 @@ pub fn main() -> ExitCode {
         Some(("config", matches)) => config_check::main(matches),
         Some((name @ ("backup" | "restore"), matches)) => Ok(leveret_backup::run(name, matches)),
         Some(("messages", matches)) => Ok(leveret_ctl::message_tools::run(matches)),
-        Some(("check", matches)) => Ok(leveret_backup::check::run(matches)),
+        Some(("check", matches)) => check(matches),
         Some(("migrate", matches)) => migrate(matches),
         Some((name @ ("ctl" | "status" | "doctor" | "calls" | "trace"), matches)) => {
             let words = matches.get_many::<String>("words").unwrap_or_default();
@@ -272,6 +272,19 @@ fn server(matches: &ArgMatches) -> Result<ExitCode, String> {
     let ephemeral = Ephemeral::new()?;
     overrides.extend(ephemeral.settings(&load(config, &overrides)?)?);
     run(config, &overrides, port, Some(&ephemeral))
+}
+
+fn check(matches: &ArgMatches) -> Result<ExitCode, String> {
+    // The node could not read the private files that a repair writes as root.
+    if matches.get_flag("repair")
+        && leveret_host::is_root()
+        && let Some(dir) = matches.get_one::<PathBuf>("dir")
+        && let Some(user) = system_user::SystemUser::of_data(dir)
+        && !user.is_current()
+    {
+        user.assume()?;
+    }
+    Ok(leveret_backup::check::run(matches))
 }
 
 fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {

@@ -4,8 +4,12 @@ The cases of the format page one by one, on simulated disks, are in leveret-stor
 says, how it exits, what it serves.
 """
 
+import os
 import re
+import shutil
 import subprocess
+import tempfile
+from pathlib import Path
 
 import pytest
 from filled import body, content, fill, find, flip, segments
@@ -17,6 +21,7 @@ pytestmark = pytest.mark.leveret_only
 # No checkpoint between filling and the kill: the start replays all of it.
 REPLAYED = {"journal.checkpoint_interval_ms": 86_400_000, "journal.segment_size_bytes": 1024 * 1024}
 COUNT = 3000
+NOBODY = 65534
 
 
 def refused_start(server):
@@ -74,6 +79,25 @@ def test_damage_in_the_last_confirmed_record_is_refused_and_its_repair_names_the
     assert "queue 'last' in vhost '/' may have lost" in repair.stdout
     server.start()
     assert content(server, "q") == [body(number) for number in range(10)]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_repair_by_root_leaves_all_files_to_the_owner_of_the_data(launch, pytestconfig):
+    server = launch("owned", **REPLAYED).start()
+    fill(server, "q", 1)
+    server.kill()
+    path, offset = find(server, body(0))
+    flip(path, offset + 100)
+    # Only root can enter pytest's own folder.
+    with tempfile.TemporaryDirectory() as name:
+        data = Path(name)
+        shutil.copytree(server.data_dir, data, ignore=shutil.ignore_patterns("*.sock"), dirs_exist_ok=True)
+        before = {data, *data.rglob("*")}
+        for path in before:
+            os.chown(path, NOBODY, NOBODY)
+        subprocess.run([pytestconfig.getoption("--binary"), "check", "--repair", "--yes", data], check=True)
+        after = set(data.rglob("*"))
+        assert after - before and {path.stat().st_uid for path in after} == {NOBODY}
 
 
 def test_lost_watermark_file_is_logged_and_replaced(launch):

@@ -1,4 +1,4 @@
-//! The system user as whom `config check` opens a node's files.
+//! The system user as whom `config check` and `check --repair` open a node's files.
 
 #![allow(clippy::disallowed_methods, reason = "a command-line tool")]
 
