@@ -212,10 +212,11 @@ impl SharedTopology {
         if self.shovel_changes.lock().record(command) {
             self.shovels_changed.notify_one();
         }
-        let may_set_limits = matches!(
-            command,
-            Command::SetVhostLimits(_) | Command::SetParameter(_) | Command::PutVhost(_)
-        );
+        let may_set_limits = match command {
+            Command::SetVhostLimits(_) | Command::SetParameter(_) => true,
+            Command::PutVhost(put) => !put.limits.is_empty(),
+            _ => false,
+        };
         if may_set_limits && outcome.access_changed {
             self.vhost_limits_changed.notify_one();
         }
