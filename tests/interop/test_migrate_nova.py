@@ -42,7 +42,7 @@ def test_nova_moves_without_a_failed_boot(pytestconfig, tmp_path, options):
 
         three = stack.enter_context(closing(Three(pytestconfig.getoption("--binary"), tmp_path / "new")))
         for node in three.nodes:
-            node.settings |= {"leveret.compatibility": "rabbitmq-4", "leveret.redeclare_ignores_durability": "true"}
+            node.settings["leveret.compatibility"] = "rabbitmq-4"
         three.start()
         bridge = stack.enter_context(closing(Bridge(three.binary, Managed(old, api, None), three.managed(0), tmp_path)))
         bridge.start()
@@ -76,7 +76,7 @@ def test_nova_moves_without_a_failed_boot(pytestconfig, tmp_path, options):
             for name in SERVICES:
                 cloud.restart(name)
                 cloud.boot()
-            assert {"name": "conductor", "durable": False} in rows(three.nodes[0], "list_queues", "name", "durable")
+            until(lambda: {"name": "conductor", "durable": True} in rows(three.nodes[0], "list_queues", "name", "durable"))
         three.nodes[0].kill()
         cloud.boot()
         assert not [name for name in SERVICES if "PRECONDITION_FAILED" in cloud.log(name)]
