@@ -3,15 +3,19 @@
 The hosts are Debian. For the RPMs they lose Debian's helper programs, and a stand-in package provides RHEL's libraries.
 """
 
+import configparser
 import json
 import os
 import re
 import shutil
 import subprocess
+import sys
+from contextlib import ExitStack
 
 import pytest
+from harness.federation import until
 from harness.machine import Machine
-from harness.paths import ROOT
+from harness.paths import ROOT, TESTS
 from harness.programs import provide
 from harness.switches import missing_tool
 
@@ -203,3 +207,63 @@ def test_node_takes_the_files_and_calls_of_deployment_tools(package, host, kind)
     host.run("systemctl restart rabbitmq-server; for port in 15672 61613; do rabbitmq-diagnostics check_port_listener $port; done")
     assert json.loads(host.run("rabbitmqctl cluster_status --formatter json"))["cluster_name"] == "cloud"
     assert re.search(r"open files +1000 ", host.run(f"cat /proc/{main_pid(host, 'rabbitmq-server')}/limits"))
+
+
+def connect_hosts(hosts):
+    """Joins the booted hosts by a bridge in the first one. Returns their addresses."""
+    addresses = [f"10.77.0.{number}" for number in range(1, len(hosts) + 1)]
+    hosts[0].run("ip link add switch up type bridge; ip address add 10.77.0.1/24 dev switch")
+    for number, (host, address) in enumerate(zip(hosts[1:], addresses[1:], strict=True)):
+        output("ip", "link", "add", f"port{number}", "netns", str(hosts[0].pid), "type", "veth", "peer", "name", "eth0", "netns", str(host.pid))
+        hosts[0].run(f"ip link set port{number} master switch up")
+        host.run(f"ip address add {address}/24 dev eth0; ip link set eth0 up")
+    return addresses
+
+
+def start_service(stack, host, printed, name):
+    """Starts an oslo.messaging service in the host's network, with the settings that `init` has printed."""
+    settings = configparser.ConfigParser(default_section="none")
+    settings.read_string(printed[printed.index("[DEFAULT]") : printed.index("# Celery")])
+    options = dict(settings["oslo_messaging_rabbit"]) | {"ssl_ca_file": str(host.root / "leveret-init/ca.pem")}
+    command = [sys.executable, TESTS / "interop/oslo_peer.py", settings["DEFAULT"]["transport_url"], name, json.dumps(options)]
+    process = subprocess.Popen(["nsenter", f"--target={host.pid}", "--net", *command], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    stack.callback(process.communicate)
+    stack.callback(process.kill)
+
+    def ask(**request):
+        print(json.dumps(request), file=process.stdin, flush=True)
+        return json.loads(process.stdout.readline())
+
+    return ask
+
+
+def test_installed_packages_set_up_by_init_serve_oslo_calls_while_each_node_is_killed(package, tmp_path):
+    provide(["ip"])
+    with ExitStack() as stack:
+        hosts = [stack.enter_context(Machine(tmp_path / name, name)) for name in ("one", "two", "three")]
+        for host in hosts:
+            upload(host, package("deb", "leveret"))
+            host.boot().run(INSTALL["deb"])
+        first, addresses = hosts[0], connect_hosts(hosts)
+        printed = first.run(f"cd /; leveret init {' '.join(addresses)}")
+        for host, address in zip(hosts, addresses, strict=True):
+            first.run(f"tar -C /leveret-init/hosts/{address} --owner=leveret --group=leveret -cf /packed.tar .")
+            shutil.copy(first.root / "packed.tar", host.root / "received.tar")
+            host.run("tar -C /etc/leveret -xf /received.tar")
+        for host in hosts:
+            host.run("systemctl restart --no-block leveret")
+        for host in hosts:
+            until(lambda host=host: host.run("leveret ctl await_online_nodes 3 >/dev/null 2>&1; echo formed", None) == "formed\n", "the cluster forms")
+        checklist = json.loads(first.run("leveret ctl doctor --production --formatter json 2>/dev/null", None))["checklist"]
+        assert not {line["name"]: line["fault"] for line in checklist}["supervisor"]
+
+        server, caller = (start_service(stack, first, printed, name) for name in ("server", "caller"))
+        answers = {"value": [["server", number] for number in range(100)]}
+        assert server(do="start_server") == {"value": None}
+        assert caller(do="call", to="server", first=0, count=100) == answers
+        for host in hosts:
+            killed = main_pid(host, "leveret")
+            host.run(f"kill -9 {killed}")
+            assert caller(do="call", to="server", first=0, count=100) == answers
+            until(lambda host=host, killed=killed: main_pid(host, "leveret") not in (0, killed), "systemd restarts the node")
+            host.run("leveret ctl await_startup; leveret ctl await_online_quorum_plus_one")
