@@ -26,7 +26,7 @@ SETTINGS = {"cluster.queue_groups": "1", "journal.segment_size_bytes": "1MiB"}
 QUEUE = "orders"
 FIRST_PLACED_GROUPS = (288, 544)
 RECOVERED = "has caught up in all groups"
-SETS_ASIDE = "it sets them aside and restarts to rejoin"
+SETS_ASIDE = "to the folder set-aside, and restarts to rejoin"
 REFUSES_PEER = "not following a peer until"
 
 
