@@ -5,7 +5,8 @@ from harness.federation import channel_to, federate
 from harness.management import start
 from previous_release import PREVIOUS
 
-pytestmark = pytest.mark.leveret_only
+# The test may have to build the release.
+pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
 
 def test_link_polls_an_auto_delete_queue_of_a_broker_that_would_end_it(launch):
