@@ -84,10 +84,11 @@ def test_objects_after_amqp091_loads(both, seed):
     assert len(found["http"]["channels"]) == 12 and "queue_messages_ready" in found["metrics"], "the comparison saw the load"
 
 
-@pytest.mark.shows("prometheus.transactions")
+@pytest.mark.shows("prometheus.transactions", "prometheus.dead-letter-strategy")
 @pytest.mark.seeds(gate=1, long=4)
 def test_node_counters_after_amqp091_loads(both, seed):
     growth, excuses = counters_since_now(both), {"prometheus.transactions": ["/global_messages_received_confirm_total/amqp091"]}
+    excuses["prometheus.dead-letter-strategy"] = ["/global_messages_dead_lettered_*/at_*_once rabbit_classic_queue"]
     with loaded(both, seed, AMQP_091):
         found = settled(both, "scrape /metrics", growth, excuses, {})
     assert {"global_messages_dead_lettered_maxlen_total/disabled rabbit_quorum_queue", "message_size_bytes_sum/amqp091"} <= set(found)
