@@ -235,7 +235,8 @@ def test_copy_and_import_drop_nothing_until_they_are_told_to(queue, channel):
 def test_job_stops_before_it_overfills_a_destination_that_others_have_filled(queue):
     source, target = queue().fill("a" * 1000), queue(max_length_bytes=1000)
     job = source.watch(source.post("jobs", 202, action="move", destination={"queue": target.name}, rate=10), lambda job: job["done"] > 0)
-    target.post("import", lines=line("x" * 1000), allow_drops=True)
+    # With small messages, the destination stays full even if a batch that was checked earlier arrives later.
+    target.post("import", lines=line("x") * 1000, allow_drops=True)
     assert "length limit" in source.watch(job)["error"]
 
 
