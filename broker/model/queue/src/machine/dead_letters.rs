@@ -126,7 +126,8 @@ impl QueueRef<'_> {
     }
 
     /// The stored size of the stuck letters that a TTL or the length limit has removed, and that no
-    /// target takes.
+    /// target takes. It is 0 while stuck letters may be moving on: their copies in the target need
+    /// space, and must not push out the letters that follow them.
     pub fn expendable_bytes(&self) -> u64 {
         let dead = self.0.dead.as_ref();
         dead.map_or(0, |dead| dead.expendable_bytes())

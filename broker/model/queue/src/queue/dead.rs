@@ -281,6 +281,9 @@ impl Dead {
 
     /// See [`crate::QueueRef::expendable_bytes`].
     pub fn expendable_bytes(&self) -> u64 {
+        if self.lines.may_be_moving() {
+            return 0;
+        }
         self.claims.expendable.stored_bytes()
     }
 

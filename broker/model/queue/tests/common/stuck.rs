@@ -175,6 +175,37 @@ fn only_expired_letters_give_way_and_the_oldest_first() {
     assert_eq!(sender.arrived, [ids(Q, 0..2), ids(Q, 8..10)].concat());
 }
 
+#[test]
+fn letters_do_not_give_way_while_they_move_on() {
+    let settings = Settings {
+        message_ttl_ms: Some(5),
+        sure_dead_letters: true,
+        ..dead_lettering()
+    };
+    let give_way = |sender: &mut Sender| {
+        let (dropped, effects) = sender.node.call(|m, now, s, e| m.give_way(Q, 0, now, s, e));
+        sender.take(effects);
+        dropped
+    };
+    for obstacle in [Obstacle::Unroutable, FULL] {
+        let mut sender = Sender::new([Q], settings);
+        sender.publish(Q, 0..3000, 8);
+        route_for(&mut sender, 100, |_| Some(obstacle));
+        change_routes(&mut sender);
+        while sender.arrived.len() < 2000 {
+            sender.tick(RETRY_MS);
+            route(&mut sender, |id| (id >= 2500).then_some(obstacle));
+            if sender.arrived.len() < 2500 {
+                assert_eq!(give_way(&mut sender), 0, "{obstacle:?}");
+            }
+        }
+        // The rest meets the obstacle again.
+        route_for(&mut sender, 100, |id| (id >= 2500).then_some(obstacle));
+        assert_eq!(sender.arrived, ids(Q, 0..2500));
+        assert_eq!(give_way(&mut sender), 500, "{obstacle:?}");
+    }
+}
+
 /// Each letter is for one or both of two groups, which fail and return at arbitrary moments.
 #[test]
 fn each_target_gets_its_letters_once_and_in_order() {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Letter, MESSAGES_MAX, Obstacle};
+use super::{Dead, Letter, MESSAGES_MAX, Obstacle};
 use crate::account::Reason;
 use crate::history::{Event, report};
 use crate::queue::length::Length;
@@ -110,12 +110,12 @@ impl Queue {
         let limit = self.limit();
         let overflow = self.settings.overflow;
         let separates_expired = self.settings.separates_expired;
-        self.drop_stuck(Some(Reason::MaxLen), ctx, |claims| {
+        self.drop_stuck(Some(Reason::MaxLen), ctx, |dead| {
             let Claims {
                 backlog,
                 expendable,
                 ..
-            } = claims;
+            } = &dead.claims;
             let length = match overflow {
                 Overflow::DropHead => expendable.length.plus(backlog.length),
                 Overflow::RejectPublishDlx => expendable.length,
@@ -129,9 +129,9 @@ impl Queue {
 
     /// See [`crate::Machine::give_way`].
     pub fn give_way(&mut self, keep_bytes: u64, ctx: &mut Ctx<'_>) -> u64 {
-        self.drop_stuck(None, ctx, |claims| {
-            let oldest = claims.expendable.seqs.first().copied();
-            oldest.filter(|_| claims.expendable.stored_bytes() > keep_bytes)
+        self.drop_stuck(None, ctx, |dead| {
+            let oldest = dead.claims.expendable.seqs.first().copied();
+            oldest.filter(|_| dead.expendable_bytes() > keep_bytes)
         })
     }
 
@@ -141,12 +141,12 @@ impl Queue {
         &mut self,
         reason: Option<Reason>,
         ctx: &mut Ctx<'_>,
-        next: impl Fn(&Claims) -> Option<Seq>,
+        next: impl Fn(&Dead) -> Option<Seq>,
     ) -> u64 {
         let mut dropped = 0;
         while dropped < MESSAGES_MAX as u64
             && let Some(dead) = &mut self.dead
-            && let Some(seq) = next(&dead.claims).filter(|seq| !dead.is_in_flight(*seq))
+            && let Some(seq) = next(dead).filter(|seq| !dead.is_in_flight(*seq))
             && let Some(letter) = dead.remove(seq)
         {
             dead.forget(&letter);

@@ -158,6 +158,11 @@ impl Lines {
         }
     }
 
+    /// Whether an obstacle may have gone: a sweep is under way, or a line's last letter got through.
+    pub fn may_be_moving(&self) -> bool {
+        self.unroutable.is_under_way() || self.lines.values().any(|line| line.backoff_ms == 0)
+    }
+
     /// The oldest letter whose retry is due.
     pub fn due(&mut self, now_ms: u64) -> Option<Seq> {
         let lines = self.lines.values();

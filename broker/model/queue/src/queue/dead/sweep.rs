@@ -64,6 +64,10 @@ impl Sweep {
         Some((*place, *seq))
     }
 
+    pub fn is_under_way(&self) -> bool {
+        self.next().is_some() || !self.in_flight.is_empty()
+    }
+
     /// The place and number of the letter to retry now.
     pub fn due(&mut self, now_ms: u64) -> Option<(u64, Seq)> {
         if self.is_requested && self.start_ms <= now_ms && self.next().is_none() {
