@@ -130,16 +130,17 @@ impl Checker<'_> {
             // `loss` follows the message to its next queue.
             _ => return Ok(()),
         };
-        let is_acked = self.is_settled(id, removal, &[Verdict::Ack, Verdict::Forward]);
-        if self.history.deliveries_of(id).any(|it| it.is_refused) {
-            let is_refused = self.settled(id, removal).any(|it| it.is_refused);
-            Check::AckOfRefusedTransaction.judge(is_acked || !is_refused)?;
-        }
         // An automatic ack precedes the delivery's arrival.
         let has_arrived = self.history.deliveries_of(id).any(|it| {
             it.queue == queue && self.history.connections[it.connection].has_automatic_acks
         });
-        Check::Ack.judge(is_acked || has_arrived || self.is_sent_into_break(copy))
+        let is_acked = self.is_settled(id, removal, &[Verdict::Ack, Verdict::Forward])
+            || has_arrived
+            || self.is_sent_into_break(copy);
+        if self.settled(id, removal).any(|it| it.is_refused) {
+            Check::AckOfRefusedTransaction.judge(is_acked)?;
+        }
+        Check::Ack.judge(is_acked)
     }
 
     /// Whether the copy left by an ack after it was sent while a connection with automatic acks broke.

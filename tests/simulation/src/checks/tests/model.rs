@@ -340,6 +340,10 @@ fn ack_needs_a_client_whose_transaction_was_not_refused() {
     run.passes();
     run.history.deliveries[0].is_refused = true;
     run.fails("refused transaction");
+    // An automatic ack takes effect before the client has the delivery.
+    run.deliver(0, 2, None).queue = 0;
+    run.history.connections[2].has_automatic_acks = true;
+    run.passes();
 }
 
 #[test]
