@@ -242,6 +242,9 @@ def test_expired_letters_give_way_before_a_disk_alarm(small_disk, launch, cluste
     # A client fills this disk in half a second, which is less than a busy host may need to react.
     fill_with_expired_letters(node, count, lambda: shutil.disk_usage(small_disk).free > 5.5 * MIB)
     assert "publishers are blocked" not in short.log() and "resource alarm" not in short.log()
+    if nodes == 3:
+        # The copies in the target would raise the alarm, which can change the leader and repeat letters.
+        subprocess.run(["mount", "-o", "remount,size=1g", small_disk], check=True)
     check_the_newest_are_left(node, count)
     if nodes == 1:
         node.stop()
