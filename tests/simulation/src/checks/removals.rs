@@ -138,7 +138,10 @@ impl Checker<'_> {
             || has_arrived
             || self.is_sent_into_break(copy);
         if self.settled(id, removal).any(|it| it.is_refused) {
-            Check::AckOfRefusedTransaction.judge(is_acked)?;
+            // A leader that is cut off applies the ack. Its successor still has the message, which
+            // is why the commit is refused.
+            let is_undone = copy.left_ms != Some(removal.at_ms);
+            return Check::AckOfRefusedTransaction.judge(is_acked || is_undone);
         }
         Check::Ack.judge(is_acked)
     }

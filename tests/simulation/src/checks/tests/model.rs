@@ -343,7 +343,19 @@ fn ack_needs_a_client_whose_transaction_was_not_refused() {
     // An automatic ack takes effect before the client has the delivery.
     run.deliver(0, 2, None).queue = 0;
     run.history.connections[2].has_automatic_acks = true;
-    run.passes();
+    run.checker().check_removals().unwrap();
+}
+
+#[test]
+fn deposed_leader_may_apply_the_ack_of_a_refused_transaction() {
+    let mut run = Run::filled(&[], 1, Rules::default());
+    run.event(400, 0, Event::Delivered(1));
+    run.ack(0).is_refused = true;
+    run.leave(600, 0, Reason::Acknowledged);
+    run.fails("refused transaction");
+    run.ledger.record(700, 2, 0, Event::Began);
+    run.ledger.record(700, 2, 0, Event::Restored(1..2));
+    run.checker().check_removals().unwrap();
 }
 
 #[test]
