@@ -106,26 +106,25 @@ def test_old_release_is_refused_after_the_migration(new, tmp_path):
         assert equal_mirrors(cluster.nodes)
 
 
-def test_old_link_keeps_running_and_a_new_one_verifies(new, tmp_path):
+def test_old_link_verifies_its_server_until_its_owner_turns_that_off(new, tmp_path):
     identity = Authority(tmp_path / "authority", "unknown").server()
     nodes = Nodes(str(RELEASES[1].binary()), tmp_path / "nodes", 3, BOOT_ID)
-    with closing(nodes), greeter(identity) as (old_uri, old_calls), greeter(identity) as (new_uri, new_calls):
+    with closing(nodes), greeter(identity) as (uri, calls):
+
+        def set_shovel(source):
+            value = {"src-uri": source, "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b", "reconnect-delay": 1}
+            assert nodes.apis[0].put("/parameters/shovel/%2F/old", {"value": value}).status in (201, 204)
+
         nodes.start()
-        node, api = nodes.nodes[0], nodes.apis[0]
-
-        def set_shovel(name, uri):
-            value = {"src-uri": uri, "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b", "reconnect-delay": 1}
-            assert api.put(f"/parameters/shovel/%2F/{name}", {"value": value}).status == 201
-
-        set_shovel("old", old_uri)
-        definitions = api.get("/definitions").json
+        set_shovel(uri)
+        until(lambda: any(calls), "the old release sends the password")
         restart_all(nodes, new)
-        set_shovel("new", new_uri)
-        assert api.post("/definitions", definitions).status in (200, 201, 204)
-        seen = len(old_calls)
-        until(lambda: any(old_calls[seen + 1 :]) and new_calls, "both shovels connect")
-        assert not any(new_calls)
-        assert ctl(node, "doctor", code=None).count("does not verify") == 1
+        # The server takes one caller at a time, and may not have counted the old release's last.
+        seen = len(calls) + 1
+        until(lambda: len(calls) > seen + 1, "the shovel connects again")
+        assert not any(calls[seen:])
+        set_shovel(f"{uri}?verify=verify_none")
+        until(lambda: any(calls[seen:]), "the shovel sends the password")
 
 
 @pytest.mark.parametrize("size", [1, 3])
