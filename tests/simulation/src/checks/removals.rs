@@ -137,7 +137,8 @@ impl Checker<'_> {
         let is_acked = self.is_settled(id, removal, &[Verdict::Ack, Verdict::Forward])
             || has_arrived
             || self.is_sent_into_break(copy);
-        if self.settled(id, removal).any(|it| it.is_refused) {
+        let mut settled = self.settled(id, removal);
+        if settled.any(|delivery| delivery.is_refused) {
             // A leader that is cut off applies the ack. Its successor still has the message, which
             // is why the commit is refused.
             let is_undone = copy.left_ms != Some(removal.at_ms);
