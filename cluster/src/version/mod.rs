@@ -33,7 +33,7 @@ pub const V1: Version = 1;
 /// The oldest version at which a node serves: that of release 0.6.0.
 pub const OLDEST_SERVED: Version = 9;
 /// The newest version that this build supports.
-pub const NEWEST: Version = 10;
+pub const NEWEST: Version = 11;
 
 static INITIAL: AtomicU16 = AtomicU16::new(NEWEST);
 

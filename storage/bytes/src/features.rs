@@ -153,6 +153,18 @@ features! {
         ImportedDefinitions = 10,
         /// The pattern of a policy that is set means what it means in RabbitMQ.
         RabbitMqPolicyPatterns = 10,
+        /// The log says which messages are stuck, and why.
+        StuckBacklog = 11,
+        /// An ending queue follows the policies of its former name, and counts towards no limit.
+        EndedQueuePolicies = 11,
+        /// A queue's deletion with `if-empty` counts the messages of committed transactions.
+        OrderedCommits = 11,
+        /// The delay queue of every delayed exchange is durable.
+        DurableDelays = 11,
+        /// A job's batch is refused at its commit if it would make its destination drop a message.
+        RefusableJobs = 11,
+        /// The metadata records who has built each route.
+        RouteAuthors = 11,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that
