@@ -7,7 +7,7 @@ import uuid
 from typing import NamedTuple
 
 import pytest
-from harness import accounts, panics, plan
+from harness import accounts, channel_errors, panics, plan
 from harness.options import PASSED, kind
 from harness.servers import Launcher, default_binary, have
 from harness.switches import missing_tool
@@ -43,6 +43,7 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     os.environ.setdefault("LEVERET_TEST_WORKERS", str(plan.BROKER_WORKERS))
     config.addinivalue_line("markers", "leveret_only: expected of Leveret, not of other brokers")
+    channel_errors.install()
     # The clients log every reconnect with a traceback; a failure would drown in them.
     for noisy in ("pika", "aio_pika", "aiormq"):
         logging.getLogger(noisy).setLevel(logging.CRITICAL)
