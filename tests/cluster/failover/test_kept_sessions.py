@@ -1,6 +1,7 @@
-"""Without a configured expiry, an MQTT session stays while it has messages, unless the disk is almost full."""
+"""Without a configured expiry, an MQTT session stays while it has messages, also on a full disk."""
 
 import shutil
+import time
 from contextlib import closing
 
 import pytest
@@ -46,13 +47,19 @@ def check_kept_sessions(nodes):
     assert sessions(first) == {"oldest", "newer", "resumed", "week"}
 
     ctl(last, "set_disk_free_limit", str(shutil.disk_usage(last.data_dir).total))
-    until(lambda: last.log().count("ended the MQTT session") == 2, "the kept sessions have ended")
-    ended = [line for line in last.log().splitlines() if "ended the MQTT session" in line]
-    assert "oldest" in ended[0] and "newer" in ended[1]
-    assert sessions(last) == {"resumed", "week"}
+    until(lambda: "publishers are blocked" in last.log(), "the disk alarm")
+    # Sweeps run every second, and one that starts during the alarm is the subject.
+    time.sleep(2.5)
+    held = {row["name"]: row["message_bytes"] for row in rows(last, "list_queues", "name", "message_bytes")}
+    assert held["mqtt-subscription-oldestqos1"] == held["mqtt-subscription-newerqos1"] == len(b"kept")
+    ctl(last, "delete_queue", "mqtt-subscription-oldestqos1")
+    ctl(last, "set_disk_free_limit", "1MB")
+    assert not MqttWire(first, "oldest", DAY, version=4).is_resumed
+    newer = MqttWire(first, "newer", DAY, version=4)
+    assert (newer.is_resumed, newer.receive().body) == (1, b"kept")
 
 
-def test_session_with_messages_outlasts_a_day_and_gives_way_to_the_disk(launch):
+def test_session_with_messages_outlasts_a_day_and_a_disk_alarm(launch):
     with launch("node") as node:
         check_kept_sessions([node])
 

@@ -1,20 +1,16 @@
 """What cannot move on is kept as stuck, within the bounds that its owner has set."""
 
 import json
-import shutil
 import subprocess
 import time
 
 import pytest
-from harness import management
 from harness.cluster import ctl, rows
 from harness.federation import until
-from test_dead_letters import WAITING, cell, channel_of, leader_of, receive, send, wait_for
-from test_space import mounted
+from test_dead_letters import WAITING, cell, channel_of, receive, send, wait_for
 
 pytestmark = pytest.mark.leveret_only
 
-MIB = 1 << 20
 DROPPED = "dropped the oldest stuck dead letters"
 
 
@@ -22,12 +18,6 @@ DROPPED = "dropped the oldest stuck dead letters"
 def node(launch):
     with launch("kept", **{"leveret.compatibility": "rabbitmq-4"}).start() as server:
         yield server
-
-
-@pytest.fixture
-def small_disk(tmp_path):
-    with mounted(tmp_path / "disk"):
-        yield tmp_path / "disk"
 
 
 def source(channel, name, **arguments):
@@ -205,55 +195,3 @@ def test_other_dead_letters_pass_any_number_of_stuck_ones(launch):
         wait_for(node, "source", "messages_dlx", count)
         channel_of(node).declare("missing", durable=True)
         assert receive(node, "missing", count) == list(range(count))
-
-
-def fill_with_expired_letters(node, count, has_space=lambda: True):
-    """Publishes `count` messages of 100 kB that expire and are unroutable, beside a rejected one."""
-    channel = channel_of(node)
-    source(channel, "rejecting")
-    send(channel, "", "rejecting", range(1))
-    reject(channel, "rejecting", 1)
-    source(channel, "expiring", message_ttl=0)
-    for number in range(count):
-        send(channel, "", "expiring", [number], padding=100_000)
-        until(has_space, "letters give way")
-
-
-def check_the_newest_are_left(node, count):
-    assert release(node, "rejecting") == [0]
-    left = release(node, "expiring")
-    assert 0 < len(left) < count and left == list(range(count - len(left), count))
-
-
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_expired_letters_give_way_before_a_disk_alarm(small_disk, launch, cluster_of, nodes):
-    """In the cluster, only a follower's disk is short."""
-    count, settings = 1200, {"journal.segment_size_bytes": MIB, "memory_monitor_interval": 50, "disk_free_limit.absolute": 4 * MIB}
-    if nodes == 1:
-        short = node = launch("short", small_disk / "data", **settings).start()
-    else:
-        cluster = cluster_of({**settings, "cluster.queue_groups": 1})
-        source(channel_of(cluster.nodes[0]), "expiring", message_ttl=0)
-        node = leader_of(cluster.nodes, "expiring")
-        short = next(other for other in cluster.nodes if other is not node)
-        short.stop()
-        short.data_dir.symlink_to(shutil.move(short.data_dir, small_disk))
-        short.start()
-    # A client fills this disk in half a second, which is less than a busy host may need to react.
-    fill_with_expired_letters(node, count, lambda: shutil.disk_usage(small_disk).free > 5.5 * MIB)
-    assert "publishers are blocked" not in short.log() and "resource alarm" not in short.log()
-    if nodes == 3:
-        # The copies in the target would raise the alarm, which can change the leader and repeat letters.
-        subprocess.run(["mount", "-o", "remount,size=1g", small_disk], check=True)
-    check_the_newest_are_left(node, count)
-    if nodes == 1:
-        node.stop()
-
-
-def test_expired_letters_give_way_before_their_virtual_host_is_full(launch):
-    managed = management.start(launch)
-    with managed.server as node:
-        managed.api.put("/vhost-limits/%2F/max-bytes", {"value": 5_000_000})
-        fill_with_expired_letters(node, 100)
-        check_the_newest_are_left(node, 100)
-        assert DROPPED in node.log()

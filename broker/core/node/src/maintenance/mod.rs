@@ -4,7 +4,6 @@
 
 mod breakdown;
 mod budget;
-mod give_way;
 mod idle;
 mod locators;
 mod moved;
@@ -22,7 +21,6 @@ use leveret_queue::Store;
 use parking_lot::Mutex;
 
 use self::budget::{Evictor, SHRINK_INTERVAL, Sampler};
-use self::give_way::GiveWay;
 use self::locators::LocatorWriter;
 use self::reclaim::Reclaimer;
 use crate::base::resources::allocator::release_thread_pages;
@@ -30,7 +28,7 @@ use crate::base::resources::incoming::IncomingBodies;
 use crate::base::rest::{REST_INTERVAL, RestWatch};
 use crate::queues::KeySweeper;
 use crate::recovery::local_damage::{Damage, Scrubber};
-use crate::{Base, QueueReports, ResourceMonitor, Storage, VhostBytes};
+use crate::{Base, ResourceMonitor, Storage};
 
 /// The background threads: one for checkpoints and reclaim, one that evicts messages from memory,
 /// one that writes locator files, and one each for the memory and disk alarms.
@@ -114,8 +112,6 @@ impl Maintenance {
         incoming: &Arc<IncomingBodies>,
         scrubber: &Arc<Scrubber>,
         damage: &Arc<Damage>,
-        reports: &Arc<QueueReports>,
-        vhost_bytes: &Arc<VhostBytes>,
     ) -> std::io::Result<Maintenance> {
         leveret_storage::set_writer_sleep_hook(release_thread_pages);
         // Tokio rotates work among its blocking threads, so they rarely exit and free their pages.
@@ -171,11 +167,10 @@ impl Maintenance {
                 !shared.stop.load(Ordering::Acquire)
             })
         })?;
-        let give_way = GiveWay::new(storage, monitor, reports, vhost_bytes);
         let (storage, monitor, damage) = (storage.clone(), monitor.clone(), damage.clone());
         started.spawn("maintenance", move |shared| {
             let reclaimer = Reclaimer::new(&storage, &monitor, &damage);
-            maintain(&storage, reclaimer, give_way, shared)
+            maintain(&storage, reclaimer, shared)
         })?;
         Ok(started)
     }
@@ -225,8 +220,8 @@ fn alarm_interval(base: &Base) -> Duration {
 }
 
 /// Runs the maintenance thread: follows the host's clock, compacts the pager, removes expired
-/// deduplication keys, sums up refusals, makes dead letters give way and writes checkpoints.
-fn maintain(storage: &Storage, mut reclaimer: Reclaimer, mut give_way: GiveWay, shared: &Shared) {
+/// deduplication keys, sums up refusals and writes checkpoints.
+fn maintain(storage: &Storage, mut reclaimer: Reclaimer, shared: &Shared) {
     let Storage { base, queues, .. } = storage;
     let mut sweeper = KeySweeper::default();
     while !shared.stop.load(Ordering::Acquire) {
@@ -239,7 +234,6 @@ fn maintain(storage: &Storage, mut reclaimer: Reclaimer, mut give_way: GiveWay, 
         base.tracing().tick(base.now_ms());
         base.refusal_log.tick();
         sweeper.run_if_due(queues);
-        give_way.run();
         reclaimer.run_if_due();
         if !storage.save_backlogs() {
             shared.await_poll(POLL_INTERVAL);

@@ -40,12 +40,6 @@ impl Storage {
             .is_standalone_or(|m| m.detector.are_all_connected())
     }
 
-    /// Whether this node stores the messages of a queue group.
-    pub(super) fn has_replica(&self, group: leveret_cluster::GroupId) -> bool {
-        self.mode
-            .is_standalone_or(|member| member.groups.mirrored(group).is_some())
-    }
-
     /// Where a member's next start begins to replay the journal.
     pub(super) fn replay_start(&self) -> Option<leveret_storage::Location> {
         let rafts = self.mode.member()?.groups.rafts();

@@ -47,7 +47,6 @@ use leveret_queue::{ConsumerSlot, Waiter};
 use leveret_storage::AppendError;
 
 use self::dead_letter::DeadLetters;
-pub(crate) use self::dead_letter::stuck::Yielding;
 use self::follow_up::FollowUp;
 pub(crate) use self::handle::GroupHandle;
 pub(crate) use self::key_sweep::KeySweeper;

@@ -115,7 +115,9 @@ impl Keeper {
             for (vhost, id, change) in self.scan(leads) {
                 self.propose(&vhost, &id, change);
             }
-            self.sweeps.start_if_due(&self.parts, leads);
+            if leads {
+                self.sweeps.start_if_due(&self.parts);
+            }
         }
         if leads && self.parts.base.store.journal().has_room(0) {
             self.publish_wills();

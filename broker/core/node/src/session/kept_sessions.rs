@@ -2,8 +2,8 @@
 //! default expiry, and asked for more.
 //!
 //! An overdue session ends if its queues are empty. Otherwise it is kept until its client's own
-//! expiry, or until a node is short of disk space. A configured expiry applies from a
-//! client's next connect, so only the sessions from before it can be overdue.
+//! expiry. A configured expiry applies from a client's next connect, so only the sessions from
+//! before it can be overdue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,8 +41,8 @@ pub(super) struct Sweeps {
 }
 
 impl Sweeps {
-    /// Each node watches its own disk, and the metadata leader also ends the empty sessions.
-    pub fn start_if_due(&mut self, parts: &Arc<Sessions>, leads: bool) {
+    /// Only the metadata leader, or a standalone node, calls it.
+    pub fn start_if_due(&mut self, parts: &Arc<Sessions>) {
         let now_ms = parts.base.now_ms();
         if now_ms < self.next_ms || Arc::strong_count(&self.kept) > 1 {
             return;
@@ -58,10 +58,7 @@ impl Sweeps {
         }
         let (parts, kept) = (Arc::clone(parts), Arc::clone(&self.kept));
         leveret_host::spawn_blocking(move || {
-            if parts.base.is_disk_short(0) {
-                parts.end_oldest_kept_session();
-            }
-            overdue.retain(|next| leads && !kept.lock().contains(&next.session.owner));
+            overdue.retain(|next| !kept.lock().contains(&next.session.owner));
             for next in overdue.iter().take(EXAMINED_MAX) {
                 match parts.end_if_empty(next) {
                     Some(true) => {}
@@ -74,32 +71,6 @@ impl Sweeps {
 }
 
 impl Sessions {
-    /// Ends the session that has been kept for its messages the longest, and returns whether there
-    /// was one. Blocks.
-    fn end_oldest_kept_session(&self) -> bool {
-        let mut overdue = self.overdue_sessions();
-        overdue.sort_by_key(|next| next.session.left_ms);
-        for next in overdue.iter().take(EXAMINED_MAX) {
-            let Some(messages) = self.count_messages(&self.last_queues(next)) else {
-                return false;
-            };
-            if !self.end_session(next) {
-                return false;
-            }
-            if messages > 0 {
-                tracing::error!(
-                    vhost = next.vhost.as_str(),
-                    client_id = ?next.id.as_str(),
-                    messages,
-                    "ended the MQTT session of an absent client, because the disk is almost full; \
-                     its messages are lost. Add disk space, or limit the backlogs of sessions"
-                );
-                return true;
-            }
-        }
-        false
-    }
-
     fn overdue_sessions(&self) -> Vec<Overdue> {
         let (base, settings) = (&self.base, &self.protocols().mqtt);
         if !ClusterFeature::KeptSessions.is_on(base) {

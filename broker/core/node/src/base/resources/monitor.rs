@@ -10,21 +10,6 @@ use leveret_storage::maintain_reserve;
 use super::allocator;
 use crate::{Base, Limits};
 
-/// The disk is short within this many segments of its alarm.
-const MARGIN_SEGMENTS: u64 = 2;
-
-impl Base {
-    /// The free space above the disk alarm's limit below which expendable messages give way.
-    pub(crate) fn disk_margin_bytes(&self) -> u64 {
-        MARGIN_SEGMENTS * self.config.journal.segment_size_bytes
-    }
-
-    /// Whether the disk will be within its margin after `more_bytes`, judged by the last check.
-    pub(crate) fn is_disk_short(&self, more_bytes: u64) -> bool {
-        self.bodies.compactor().headroom() < self.disk_margin_bytes() + more_bytes
-    }
-}
-
 /// Compares the node's use of memory and disk with its limits.
 pub struct ResourceMonitor {
     base: Arc<Base>,

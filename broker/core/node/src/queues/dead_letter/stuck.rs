@@ -1,5 +1,5 @@
-//! Watches the queues whose dead letters or due messages are stuck: logs and reports them, wakes
-//! them when their routes change, and makes their expendable letters give way.
+//! Watches the queues whose dead letters or due messages are stuck: logs and reports them, and wakes
+//! them when their routes change.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_queue::{Obstacle, QueueId, QueueRef};
 use leveret_stats::StuckReport;
-use leveret_topology::{Name, QueueInfo};
+use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -45,8 +45,6 @@ struct Source {
     warn_at: Instant,
     /// The oldest version of the topology by which a letter is known to be unroutable.
     unroutable_in: Option<u64>,
-    /// The thousandths of its expendable letters that are to give way.
-    give_way_share: u16,
     /// The letters that it has dropped since the last error in the log.
     dropped: Dropped,
     error_at: Instant,
@@ -56,13 +54,6 @@ struct Source {
 struct Dropped {
     for_length: u64,
     for_space: u64,
-}
-
-/// The queues whose expendable letters are to give way.
-#[derive(Clone, Copy)]
-pub(crate) enum Yielding<'a> {
-    Group(GroupId),
-    Vhost(&'a Name),
 }
 
 /// The lines that the node has logged in the current [`LOG_INTERVAL`].
@@ -163,7 +154,6 @@ impl StuckQueues {
                 met_at: now,
                 warn_at: now + LOG_AFTER,
                 unroutable_in: None,
-                give_way_share: 0,
                 dropped: Dropped::default(),
                 error_at: now,
             }
@@ -183,24 +173,6 @@ impl StuckQueues {
         if has_work {
             self.wakeup.notify_one();
         }
-    }
-
-    /// Makes the queues that this node serves drop `share` thousandths of their expendable letters.
-    /// Requests that arrive together count once.
-    pub(crate) fn give_way(&self, groups: &Queues, yielding: Yielding<'_>, share: u16) {
-        let queues = self.queues.lock().clone();
-        for (id, source) in queues {
-            let is_meant = match yielding {
-                Yielding::Group(group) => source.group == group,
-                Yielding::Vhost(name) => info(groups, id).is_some_and(|queue| queue.vhost == *name),
-            };
-            if is_meant {
-                self.change(id, |source| {
-                    source.give_way_share = source.give_way_share.max(share.min(1000));
-                });
-            }
-        }
-        self.wakeup.notify_one();
     }
 
     fn change<R>(&self, id: QueueId, change: impl FnOnce(&mut Source) -> R) -> Option<R> {
@@ -249,7 +221,6 @@ impl StuckQueues {
         let version = groups.base.topology.version();
         let taken = self.change(id, |source| {
             let before = *source;
-            source.give_way_share = 0;
             source.unroutable_in = before.unroutable_in.map(|known| known.max(version));
             before
         });
@@ -265,25 +236,6 @@ impl StuckQueues {
             group.change(now_ms, |machine, effects| {
                 machine.routes_changed(id, now_ms, store, effects);
             });
-        }
-        if source.give_way_share > 0
-            && let bytes @ 1.. = source.expendable_bytes(groups, &queue)
-        {
-            let keep_bytes = bytes / 1000 * u64::from(1000 - source.give_way_share);
-            let drop_slice = || {
-                let now_ms = groups.base.now_ms();
-                group.change(now_ms, |machine, effects| {
-                    machine.give_way(id, keep_bytes, now_ms, store, effects)
-                })
-            };
-            let mut left = source.stuck_letters(groups, id);
-            while left > 0
-                && let Some(dropped @ 1..) = drop_slice()
-            {
-                self.change(id, |source| source.dropped.for_space += dropped);
-                left = left.saturating_sub(dropped);
-                tokio::task::yield_now().await;
-            }
         }
         self.log(groups, &queue, log);
     }

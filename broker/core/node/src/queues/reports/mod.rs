@@ -15,7 +15,6 @@ pub(crate) mod selected;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_queue::{GetResult, QueueId, QueueView, StoreError};
 use leveret_stats::StuckReport;
@@ -167,12 +166,6 @@ impl QueueReports {
     /// The stuck dead letters and due messages of each queue that this node serves and that has any.
     pub fn stuck_reports(&self) -> BTreeMap<QueueId, StuckReport> {
         self.queues.dead_letters().stuck.reports(&self.queues)
-    }
-
-    /// Handles a peer's request to drop `share` thousandths of a group's expendable dead letters.
-    pub(crate) fn give_way(&self, group: GroupId, share: u16) {
-        let stuck = &self.queues.dead_letters().stuck;
-        stuck.give_way(&self.queues, super::Yielding::Group(group), share);
     }
 
     /// Like [`Self::stuck_reports`], for all queues of the cluster. Blocks, so runtime threads

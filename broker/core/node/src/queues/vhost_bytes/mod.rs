@@ -54,11 +54,6 @@ impl VhostBytes {
         }
     }
 
-    /// Whether any virtual host has the limit.
-    pub(crate) fn has_limits(&self) -> bool {
-        !self.accounts.lock().is_empty()
-    }
-
     /// The stored size of the messages of a virtual host, on all nodes. `None` if it is not measured.
     pub fn used(&self, vhost: &str) -> Option<u64> {
         self.accounts.lock().get(vhost).map(Account::used)

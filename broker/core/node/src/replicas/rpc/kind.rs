@@ -53,8 +53,7 @@ pub const QUIET_DELAY: u8 = 37;
 pub(crate) const VHOST_BYTES: u8 = 38;
 /// The sender's stream listeners in JSON. `session/stream_addresses` has the fields.
 pub(crate) const STREAM_ENDPOINT: u8 = 48;
-/// The sender's disk is short, so the frame's group is to drop this share of its expendable dead
-/// letters: `thousandths u16`. From data version 10 on.
+/// A node of release 0.7.0 sends it when its disk is short. The receiver ignores it.
 pub(crate) const GIVE_WAY: u8 = 49;
 /// The size of a virtual host's publishes that wait in the outbox of the frame's group: `bytes u64`,
 /// then the name. From cluster version 10 on.

@@ -161,10 +161,7 @@ pub(super) fn dispatch(
         }
         kind::VHOST_BYTES => parts.vhost_bytes.receive(body).ok_or(SHORT)?,
         kind::OUTBOX_BYTES => parts.vhost_bytes.receive_outbox(group, body).ok_or(SHORT)?,
-        kind::GIVE_WAY => {
-            let share = input.u16().or(Err(SHORT))?;
-            parts.reports.give_way(group, share);
-        }
+        kind::GIVE_WAY => {}
         kind::STREAM_ENDPOINT => {
             let received = parts.sessions.stream_addresses.receive(session, body);
             received.ok_or("malformed addresses of a peer's stream listeners")?;

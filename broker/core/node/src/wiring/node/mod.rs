@@ -191,8 +191,6 @@ impl Node {
             &self.incoming,
             &self.scrubber,
             &self.damage,
-            &self.queue_reports,
-            &self.vhost_bytes,
         )
     }
 
