@@ -153,8 +153,6 @@ features! {
         ImportedDefinitions = 10,
         /// The pattern of a policy that is set means what it means in RabbitMQ.
         RabbitMqPolicyPatterns = 10,
-        /// The log says which messages are stuck, and why.
-        StuckBacklog = 11,
         /// An ending queue follows the policies of its former name, and counts towards no limit.
         EndedQueuePolicies = 11,
         /// A queue's deletion with `if-empty` counts the messages of committed transactions.
@@ -183,5 +181,7 @@ features! {
         /// Connections between nodes are encrypted without certificates, and a plain peer is
         /// refused.
         EncryptedPeers = 10,
+        /// The log has the lines of waiting dead letters, with their obstacles.
+        LetterLines = 11,
     }
 }

@@ -1,4 +1,4 @@
-"""What cannot move on is kept as stuck, within the bounds that its owner has set."""
+"""What cannot move on is kept as stuck, and is ordinary backlog."""
 
 import json
 import subprocess
@@ -147,17 +147,54 @@ def test_expired_letters_do_not_make_an_empty_queue_refuse_publishes(node, name)
     for number in range(12):
         send(channel, "", name, [number])
         wait_for(node, name, "messages_ready", 0)
-    assert release(node, name) == list(range(7, 12))
+    assert release(node, name) == list(range(12))
 
 
-def test_full_target_leaves_letters_under_the_bound_of_their_source(node, name):
+def test_length_limit_drops_no_rejected_letter(node, name):
+    channel = channel_of(node)
+    source(channel, name, max_length=2)
+    for number in range(6):
+        send(channel, "", name, [number])
+        reject(channel, name, 1)
+    wait_for(node, name, "messages_dlx", 6)
+    assert release(node, name) == list(range(6))
+
+
+def test_length_limit_drops_no_letter_of_a_queue_that_says_at_least_once(node, name):
+    channel = channel_of(node)
+    source(channel, name, max_length=2, dead_letter_strategy="at-least-once")
+    send(channel, "", name, range(30))
+    wait_for(node, name, "messages_dlx", 28)
+    assert release(node, name) == list(range(28))
+
+
+def test_full_target_passes_on_any_number_of_letters(node, name):
     channel = channel_of(node)
     source(channel, f"{name}.dead", max_length=5, overflow="reject-publish-dlx")
     source(channel, name, max_length=5)
     for number in range(60):
         send(channel, "", name, [number])
-    until(lambda: any(DROPPED in line and name in line for line in node.log().splitlines()), "the source drops its oldest letters")
-    assert cell(node, f"{name}.dead", "messages_dlx") < 30
+    wait_for(node, f"{name}.dead", "messages_dlx", 50)
+    assert release(node, f"{name}.dead") == list(range(5, 55))
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
+def test_purge_right_after_a_restart_keeps_the_stuck_letters(launch, is_killed):
+    count = 20_000
+    with launch("purged").start() as node:
+        channel = channel_of(node)
+        source(channel, "orders", message_ttl=0)
+        channel.declare("last", durable=True)
+        for number in range(count):
+            channel.publish("", "orders", b"%d " % number, delivery_mode=2)
+        wait_for(node, "orders", "messages_dlx", count)
+        # The confirm follows a sync of all earlier records.
+        send(channel_of(node), "", "last", [0])
+        node.kill() if is_killed else node.stop()
+        node.start()
+        assert channel_of(node).call("queue.purge", queue="orders").message_count == 0
+        assert cell(node, "orders", "messages_dlx") == count
+        assert release(node, "orders") == list(range(count))
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -181,7 +218,7 @@ def test_expired_queue_with_a_stuck_letter_stops_collecting(launch, cluster_of, 
 
 
 def test_other_dead_letters_pass_any_number_of_stuck_ones(launch):
-    """The transient bodies of the stuck letters exceed 16 MiB, so they are paged out."""
+    """The bodies are transient, so the letters lie in the pager."""
     count = 70_000
     with launch("many").start() as node:
         channel = channel_of(node)

@@ -15,6 +15,7 @@ use crate::amendment::QueueAmendments;
 use crate::dedup::SeenKeys;
 use crate::delay::RETRY_TIME;
 use crate::handover::SeqSet;
+use crate::handover::letters::{LetterState, LoggedLines};
 use crate::message_state::{MessageState, Standing};
 use crate::ready::Hot;
 use crate::{
@@ -68,6 +69,7 @@ pub struct QueueCapture {
     /// Delivery counts, dead-letter marks and retry times, as in [`QueueState::returns`]. Of several
     /// for one message, the highest counts. The reader sorts them.
     pub(crate) returns: Vec<(Seq, u32)>,
+    pub(crate) lines: LoggedLines,
     pub(crate) keys: SeenKeys,
     pub(crate) rates: Vec<Vec<u8>>,
     /// The number from which the messages count with their overhead.
@@ -92,6 +94,7 @@ impl QueueCapture {
             levels: Vec::new(),
             amendments: None,
             returns: Vec::new(),
+            lines: LoggedLines::default(),
             keys: SeenKeys::default(),
             rates: Vec::new(),
             overhead_from: None,
@@ -106,6 +109,7 @@ impl QueueCapture {
         capture.rates = replica.backup_pieces(id);
         if let Some(notes) = replica.notes(id) {
             capture.marks.clone_from(&notes.marks);
+            capture.lines.clone_from(&notes.lines);
             capture.overhead_from = notes.overhead.map(|count| count.from);
         }
         Some(capture)
@@ -427,7 +431,9 @@ impl MessageState {
         let amendment = queue.amendments.as_ref().and_then(|all| all.get(at.seq));
         MessageState {
             standing: Standing::of(
-                queue.returns_of(at.seq),
+                queue
+                    .line_of(at.seq)
+                    .map_or_else(|| queue.returns_of(at.seq), LetterState::mark),
                 due_ms.saturating_sub(now_ms),
                 hand_on,
             ),
@@ -439,6 +445,11 @@ impl MessageState {
 }
 
 impl QueueCapture {
+    fn line_of(&self, seq: Seq) -> Option<&LetterState> {
+        let mut lines = self.lines.0.iter();
+        Some(lines.find(|(_, line)| line.seqs.contains(seq))?.0)
+    }
+
     fn returns_of(&self, key: Seq) -> u32 {
         let end = self.returns.partition_point(|(other, _)| *other <= key);
         let last = self.returns[..end]
@@ -455,7 +466,7 @@ impl QueueCapture {
         Position {
             queue: self.id,
             seq,
-            redelivered: was_delivered || message.may_be_again(),
+            redelivered: was_delivered || message.may_be_again() || self.line_of(seq).is_some(),
             deadline_ms: ttl_ms.map(|ttl_ms| message.time_ms().saturating_add(ttl_ms)),
         }
     }

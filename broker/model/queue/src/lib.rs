@@ -67,6 +67,7 @@ pub use entry::{
 };
 pub use fuzzing::chunks::samples as chunk_samples;
 pub use handover::GroupNotes;
+pub use handover::letters::{Obstacle, Progress};
 pub use limiter::{Limiter, PLACES_MAX, Turn};
 pub use link::{
     DELIVERIES_KEPT, Delivery, Link, Location, NoStore, Store, StoreError, Stored, Waiter,
@@ -81,7 +82,7 @@ pub use message_state::MessageState;
 pub use moves::{CopyEntry, MoveMark, select_queues};
 pub use overhead::{FIXED_OVERHEAD_BYTES, OverheadCount};
 pub use queue::{
-    Counters, Depth, Measurements, Obstacle, QueueView, Share, TargetFilter, UnderWay,
+    Counters, Depth, Measurements, QueueView, Share, StuckLetters, TargetFilter, UnderWay,
 };
 pub use replica::whole::WholeQueue;
 pub use replica::{Applied, PartOutcome, Replica};

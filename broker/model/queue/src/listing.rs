@@ -9,7 +9,7 @@ use rustc_hash::FxHashMap;
 
 use crate::handover::Delivered;
 use crate::ready::{Hot, read_run};
-use crate::{Location, Message, QueueId, Run, Seq, Store, StoreError};
+use crate::{DeadReason, Location, Message, Obstacle, QueueId, Run, Seq, Store, StoreError};
 
 /// Approximate limit on the bytes of one read from the store.
 const READ_BYTES: usize = 512 << 10;
@@ -22,7 +22,12 @@ pub enum State {
     /// It waits for a delayed retry.
     Retrying,
     /// It is a dead letter or a due message that cannot enter a target.
-    Stuck,
+    Stuck {
+        /// Why it has left its queue.
+        reason: DeadReason,
+        /// Its first obstacle.
+        cause: Obstacle,
+    },
     /// A consumer has it.
     Unacked,
 }
@@ -117,7 +122,7 @@ impl Listing {
     }
 
     /// Like [`Listing::add_ascending`], for runs.
-    pub(crate) fn add_runs(&mut self, runs: impl Iterator<Item = Run>) {
+    pub(crate) fn add_runs(&mut self, runs: impl Iterator<Item = Run>, state: State) {
         for run in runs {
             let first = run.first.max(self.seqs.start);
             let count = run.end().min(self.seqs.end).saturating_sub(first) as u32;
@@ -132,7 +137,7 @@ impl Listing {
             self.push(Piece {
                 run,
                 message: None,
-                state: State::Ready,
+                state,
                 redelivered: None,
             });
         }

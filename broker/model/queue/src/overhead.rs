@@ -143,10 +143,15 @@ impl Overhead {
         self.transient = self.transient.saturating_sub(bytes);
     }
 
-    /// Removes all messages except `kept`. Returns the overhead of the removed journaled ones.
-    pub fn keep_only<'a>(&mut self, kept: impl Iterator<Item = &'a Hot>) -> u64 {
-        let before = std::mem::take(&mut self.journaled);
-        self.transient = 0;
+    /// Removes all messages except `kept`, and others with this `journaled` and `transient` overhead.
+    /// Returns the overhead of the removed journaled ones.
+    pub fn keep_only<'a>(
+        &mut self,
+        kept: impl Iterator<Item = &'a Hot>,
+        (journaled, transient): (u64, u64),
+    ) -> u64 {
+        let before = std::mem::replace(&mut self.journaled, journaled);
+        self.transient = transient;
         for hot in kept {
             self.add(hot.seq, hot.overhead, hot.location.is_journaled(), false);
         }

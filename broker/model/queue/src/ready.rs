@@ -74,6 +74,10 @@ impl Ready {
         self.barrier = barrier;
     }
 
+    pub fn barrier(&self) -> Location {
+        self.barrier
+    }
+
     pub fn messages(&self) -> u64 {
         self.messages
     }

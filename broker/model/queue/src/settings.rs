@@ -27,6 +27,13 @@ pub enum DeadReason {
 }
 
 impl DeadReason {
+    /// The reason with this discriminant.
+    pub(crate) fn from_code(code: u8) -> Option<DeadReason> {
+        use DeadReason::{DeliveryLimit, Expired, MaxLen, Rejected};
+        let mut reasons = [Rejected, Expired, MaxLen, DeliveryLimit].into_iter();
+        reasons.find(|reason| *reason as u8 == code)
+    }
+
     /// The value of the `reason` field in an `x-death` header.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -64,9 +71,10 @@ pub struct Settings {
     /// The owner has not asked for `delivery_limit`, so a message that exceeds it becomes a stuck
     /// letter if there is no dead-letter exchange.
     pub keeps_exhausted: bool,
-    /// With `reject-publish`, the stuck letters that have expired get an allowance of their own,
-    /// instead of making the queue refuse publishes.
-    pub separates_expired: bool,
+    /// The owner has asked for `at-least-once`, which a durable queue also has by default.
+    pub says_at_least_once: bool,
+    /// The data version is below 11, so the log marks each waiting dead letter, without its obstacle.
+    pub logs_only_marks: bool,
     /// `x-max-priority`, 0 to 255; 0 means no priorities.
     pub max_priority: u8,
     /// Returns to the queue after which a message is dropped or dead-lettered.
@@ -127,6 +135,11 @@ impl Settings {
     /// Whether a letter with this reason stays until a target has it.
     pub(crate) fn keeps(&self, reason: DeadReason) -> bool {
         self.sure_dead_letters || !self.dead_letter && self.discards_to_letter(reason)
+    }
+
+    /// Whether stuck letters count towards the length limit.
+    pub(crate) fn counts_stuck(&self) -> bool {
+        self.says_at_least_once && self.overflow == Overflow::RejectPublish
     }
 
     /// Whether a message that is discarded for this reason becomes a dead letter.

@@ -248,6 +248,12 @@ pub(crate) fn apply(
                                 .remove(first..first.saturating_add(count.into()));
                         }
                     }
+                    if let Some(notes) = queues.notes(id).filter(|notes| !notes.lines.0.is_empty())
+                    {
+                        for (range, overhead) in op.ranges_with_overhead() {
+                            notes.lines.settle(range, overhead);
+                        }
+                    }
                     let amendments = queues.amendments();
                     for SettledRange { first, count, .. } in op.ranges() {
                         amendments.remove(id, first..first.saturating_add(count.into()));

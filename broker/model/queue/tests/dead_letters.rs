@@ -37,6 +37,7 @@ fn dead_lettering() -> Settings {
 fn at_least_once() -> Settings {
     Settings {
         sure_dead_letters: true,
+        says_at_least_once: true,
         overflow: Overflow::RejectPublish,
         ..dead_lettering()
     }
@@ -448,11 +449,10 @@ fn a_consumer_does_not_wait_for_the_dead_letters_before_it() {
     assert_eq!(sender.under_way.len(), 8192);
 }
 
-/// A very large expired backlog does block consumers. Regression: all of it became pending letters
-/// in memory.
+/// The expired messages wait on disk, however many they are.
 #[test]
-fn most_of_a_large_expired_backlog_stays_in_the_ready_list() {
-    const ENTRIES: u64 = 600;
+fn large_expired_backlog_does_not_block_a_consumer() {
+    const ENTRIES: u64 = 540;
     const EACH: u64 = 512;
     let expiring = Settings {
         message_ttl_ms: Some(1000),
@@ -473,6 +473,7 @@ fn most_of_a_large_expired_backlog_stays_in_the_ready_list() {
         sender.node.submit(builder);
     }
     sender.node.now += 1001;
+    sender.publish(Q, ENTRIES * EACH..ENTRIES * EACH + 1, 8);
     let link = FakeLink::new(usize::MAX >> 8);
     sender.attach(&link);
     for _ in 0..200 {
@@ -481,8 +482,8 @@ fn most_of_a_large_expired_backlog_stays_in_the_ready_list() {
         sender.under_way.extend(effects.dead);
     }
     assert_eq!(sender.under_way.len(), 8192);
-    assert!(sender.ready(Q) > ENTRIES * EACH - 263_000);
-    assert!(link.take().is_empty(), "what has expired is nobody's");
+    let got: Vec<u64> = link.take().iter().map(|d| id_of(&d.message)).collect();
+    assert_eq!(got, [ENTRIES * EACH]);
 }
 
 /// `at-least-once`: the oldest refused letter is retried first, and the others follow in order.
@@ -547,8 +548,8 @@ fn refused_dead_letter_is_retried_after_a_restart() {
         let effects = sender.node.crash(use_checkpoint, false);
         sender.take(effects);
         assert_eq!(sender.ready(Q), 1);
-        let letters = sender.under_way.iter().map(|d| (d.seq, d.reason));
-        assert!(letters.eq([(1, DeadReason::Rejected), (2, DeadReason::Rejected)]));
+        sender.settle_down();
+        assert_eq!(sender.arrived, ids(Q, 0..2));
     }
 }
 
@@ -616,10 +617,10 @@ fn waiting_dead_letter_survives_a_restart() {
     }
 }
 
-/// No dead letter arrives here. Each one that waits costs memory that cannot move to disk.
+/// No dead letter arrives here.
 #[test]
 #[ignore = "needs 300,000 messages"]
-fn consumer_that_rejects_a_backlog_is_paused_while_memory_is_tight() {
+fn consumer_that_rejects_a_backlog_continues_while_memory_is_tight() {
     const TOTAL: u64 = 300_000;
     let mut node = Node::default();
     node.create(Q, at_least_once());
@@ -647,9 +648,5 @@ fn consumer_that_rejects_a_backlog_is_paused_while_memory_is_tight() {
         });
         rejected += u64::from(count);
     }
-    assert_eq!(rejected, 263_000);
-    node.store.tight.store(false, Ordering::SeqCst);
-    node.now += 20;
-    node.call(|m, now, s, e| m.tick(now, 256, s, e));
-    assert_eq!(link.take().len(), 1000);
+    assert_eq!(rejected, TOTAL);
 }

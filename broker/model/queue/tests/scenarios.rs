@@ -119,7 +119,7 @@ fn messages_over_the_delivery_limit_are_dead_lettered_in_order() {
         effects
             .dead
             .iter()
-            .all(|d| d.reason == DeadReason::DeliveryLimit && d.held)
+            .all(|d| d.reason == DeadReason::DeliveryLimit)
     );
 }
 

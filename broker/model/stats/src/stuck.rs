@@ -7,13 +7,6 @@ use serde::{Deserialize, Serialize};
 pub struct StuckReport {
     /// Their number.
     pub messages: u64,
-    /// The latest obstacle, for an operator. Control characters are escaped.
+    /// The obstacle of most of them, for an operator. Control characters are escaped.
     pub cause: String,
-    /// The stored size of those that give way before they fill the disk.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub expendable_bytes: u64,
-}
-
-fn is_zero(value: &u64) -> bool {
-    *value == 0
 }

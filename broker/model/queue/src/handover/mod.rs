@@ -6,6 +6,7 @@
 
 mod bounds;
 mod delivered;
+pub(crate) mod letters;
 pub(crate) mod records;
 mod tokens;
 
@@ -15,6 +16,7 @@ use leveret_bytes::ByteReader;
 
 pub(crate) use self::bounds::{Gap, StoredBounds};
 pub(crate) use self::delivered::{Delivered, SeqSet};
+use self::letters::LoggedLines;
 pub(crate) use self::tokens::{KeyBuckets, Tokens};
 use crate::activity::WaitTimes;
 use crate::overhead::OverheadCount;
@@ -45,6 +47,8 @@ pub(crate) struct Notes {
     pub overhead: Option<OverheadCount>,
     /// The settles that a replicated queue holds for transactions.
     pub holds: BTreeMap<TransactionId, HeldSettles>,
+    /// The dead letters that wait.
+    pub lines: LoggedLines,
 }
 
 /// The state that only a planned handover keeps.
@@ -134,6 +138,8 @@ impl Notes {
             overhead: _,
             // A backup pauses the commits, so a held message is still in its queue.
             holds: _,
+            // Each dead letter of a backup has a mark.
+            lines: _,
         } = self;
         let tokens = tokens.as_deref().map(records::token_pieces);
         let tracking = (tracking.as_deref()).map(|all| records::tracking_pieces(all, floor));

@@ -24,6 +24,10 @@
 //!    17  Overhead    the first sequence number that counts, the overhead of the live messages
 //!    18  Hold        the id and the held settles of `transaction/record.rs`, with its fixed widths
 //!    19  HoldEnded   that id
+//!    20  Letter      sequence number, body bytes, overhead, a state of `letters.rs`: moves one dead
+//!                    letter into the line of that state
+//!    21  Line        the body bytes and the overhead of a whole line, its state,
+//!                    { distance from the previous range, count }*: adds letters to it
 //! ```
 //! All other numbers after a tag are varints. Further state takes a new tag, behind a new version: an
 //! unknown tag is an error, because a replica that skipped it would differ from its peers.
@@ -33,6 +37,7 @@ use std::sync::Arc;
 use leveret_bytes::ByteReader;
 
 use super::delivered::WORD_SEQS;
+use super::letters::{LetterState, Size, letter_numbers};
 use super::{Gap, Notes, Planned, SeqSet, StoredBounds, TURNS_MAX, Tokens, Turns};
 use crate::activity::WaitTimes;
 use crate::dispatch::Bucket;
@@ -60,6 +65,8 @@ const BOUNDS: u8 = 16;
 const OVERHEAD: u8 = 17;
 const HOLD: u8 = 18;
 const HOLD_ENDED: u8 = 19;
+const LETTER: u8 = 20;
+const LINE: u8 = 21;
 
 pub(crate) const TAKEN_RECORD: &[u8] = &[TAKEN, 0];
 pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
@@ -114,6 +121,10 @@ pub(crate) fn hold_ended(id: TransactionId) -> Vec<u8> {
     let mut body = Vec::with_capacity(24);
     id.encode(&mut body);
     named_record(HOLD_ENDED, [], &body)
+}
+
+pub(crate) fn letter(seq: Seq, size: Size, state: &LetterState) -> Vec<u8> {
+    record(LETTER, letter_numbers(seq, size, state))
 }
 
 pub(crate) fn horizon(queue_ms: u64) -> Vec<u8> {
@@ -300,6 +311,7 @@ impl Notes {
             bounds,
             overhead,
             holds,
+            lines,
         } = self;
         let mut records = Vec::from_iter(planned.as_deref().map(self::planned));
         records.extend((!marks.is_empty()).then(|| self::marks(marks)));
@@ -307,6 +319,8 @@ impl Notes {
         records.extend(bounds.as_deref().map(self::bounds));
         records.extend(overhead.map(|count| record(OVERHEAD, [count.from, count.bytes])));
         records.extend(holds.iter().map(hold));
+        let lines = lines.line_numbers().into_iter();
+        records.extend(lines.map(|numbers| record(LINE, numbers)));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
         if tracking.as_deref().is_some_and(Tracking::is_bound_by_bytes) {
@@ -377,6 +391,8 @@ impl Notes {
                     self.holds.insert(id, HeldSettles::decode(body)?);
                 }
                 HOLD_ENDED => _ = self.holds.remove(&TransactionId::decode(body)?),
+                LETTER => self.lines.apply_letter(body)?,
+                LINE => self.lines.apply_line(body)?,
                 NO_TOKENS => self.tokens = None,
                 BYTE_BOUND => Change::BoundByBytes.apply(&mut self.tracking),
                 SEQUENCE..=FLOOR | SKIPPED | UNSKIPPED => {

@@ -49,6 +49,10 @@ impl Machine {
         for hot in queue.dead.iter().flat_map(|dead| dead.hot()) {
             capture.add_hot(hot, true);
         }
+        queue
+            .letter_runs()
+            .for_each(|runs| capture.add_runs(0, runs));
+        capture.lines = queue.logged_lines(true);
         for hot in queue.parked_hot() {
             capture.add_hot(hot, hot.redelivered);
         }
@@ -85,7 +89,7 @@ impl Machine {
                         }
                         fits
                     }
-                    Some(queue) => queue.ready.messages() + queue.admitted.0 + 1 == position,
+                    Some(queue) => queue.account().waiting + queue.admitted.0 + 1 == position,
                     None => false,
                 },
             );

@@ -6,16 +6,16 @@ use std::ops::Range;
 use super::{Effects, Machine};
 use crate::account::Reason;
 use crate::entry::{SETTLED_PURGED, SettledRange};
+use crate::handover::letters::Size;
 use crate::overhead::FIXED_OVERHEAD_BYTES;
 use crate::queue::{Ctx, Queue};
 use crate::ready::{Hot, Refill};
-use crate::{Message, QueueId, QueueState, Run, Seq, Store};
+use crate::{Message, QueueId, QueueState, Run, RunSet, Seq, Store};
 
-/// The messages that are tracked one by one and wait to be delivered or dead-lettered.
+/// The messages that are tracked one by one and wait to be delivered.
 fn waiting(queue: &Queue) -> impl Iterator<Item = &Hot> {
     let ready = queue.ready.parts().flat_map(|(_, hot, _)| hot);
-    let ready = ready.chain(queue.parked_hot());
-    ready.chain(queue.dead.iter().flat_map(|dead| dead.unread()))
+    ready.chain(queue.parked_hot())
 }
 
 /// The messages on disk that are tracked one by one, and that wait or can be written again. A
@@ -48,9 +48,17 @@ fn is_among(hot: &Hot, segment: u32, seqs: &[Range<Seq>]) -> bool {
 /// one, and runs.
 fn only_on_disk(queue: &Queue, segment: u32, seqs: &[Range<Seq>]) -> (Vec<Run>, Vec<Run>) {
     let hot = waiting(queue).filter(|hot| hot.message.is_none() && is_among(hot, segment, seqs));
-    let runs = seqs.iter();
-    let runs = runs.flat_map(|seqs| queue.ready.tail_runs_in(seqs, segment));
-    (hot.map(run_of).collect(), runs.collect())
+    let mut found = Vec::new();
+    for seqs in seqs {
+        for runs in queue.runs() {
+            let mut next = seqs.start;
+            while let Some(run) = runs.first_in(next, seqs.end) {
+                next = run.end();
+                found.extend((run.location.segment() == segment).then_some(run));
+            }
+        }
+    }
+    (hot.map(run_of).collect(), found)
 }
 
 impl Machine {
@@ -59,7 +67,7 @@ impl Machine {
     pub fn visit_segments(&self, visit: &mut dyn FnMut(u32)) {
         for queue in self.queues.values() {
             tracked(queue).for_each(|hot| visit(hot.location.segment()));
-            let tails = queue.ready.parts().flat_map(|(_, _, tail)| tail.segments());
+            let tails = queue.runs().flat_map(RunSet::segments);
             tails.for_each(|(segment, _)| visit(segment));
         }
     }
@@ -68,8 +76,9 @@ impl Machine {
     pub fn runs_in(&self, segment: u32) -> Vec<(QueueId, Run)> {
         let mut found = Vec::new();
         for queue in self.queues.values() {
-            let tails = queue.ready.parts();
-            let tails = tails.flat_map(|(_, _, tail)| tail.iter_in(move |id| id == segment));
+            let tails = queue
+                .runs()
+                .flat_map(|runs| runs.iter_in(move |id| id == segment));
             let runs = tracked(queue).map(run_of).chain(tails);
             let runs = runs.filter(|run| run.location.segment() == segment);
             found.extend(runs.map(|run| (queue.id, run)));
@@ -168,12 +177,6 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
     let mut taken = Vec::new();
     // The message is in no run, so nothing is read and nothing can fail.
     let _ = (queue.ready).take(&refill, run.first, run.end(), &|_| true, &mut taken);
-    taken.extend(
-        queue
-            .dead
-            .as_mut()
-            .and_then(|dead| dead.take_unread(run.first)),
-    );
     taken.extend(queue.parked.as_mut().and_then(|it| it.remove(run.first)));
     taken.extend(queue.reserved.as_mut().and_then(|it| it.remove(run.first)));
     for hot in &taken {
@@ -185,19 +188,32 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
 }
 
 fn drop_run(queue: &mut Queue, run: &Run, bytes: u32, ctx: &mut Ctx<'_>) {
-    queue.ready.remove_unread(run, bytes.into());
     queue.depart(run.first..run.end(), Reason::Damaged);
     if let Some(keys) = &mut queue.keys {
         keys.release(std::iter::once(run.first..run.end()));
     }
     let first_counted = queue.overhead.first_seq().unwrap_or(u64::MAX);
     let counted = run.end().saturating_sub(first_counted.max(run.first));
+    let overhead = if run.location.is_journaled() {
+        queue.overhead.estimate(counted, queue.journaled_messages)
+    } else {
+        u64::from(bytes) + counted * u64::from(FIXED_OVERHEAD_BYTES)
+    };
+    let size = Size {
+        bodies: bytes.into(),
+        overhead,
+    };
+    if !queue
+        .dead
+        .as_mut()
+        .is_some_and(|dead| dead.remove_unread(*run, size))
+    {
+        queue.ready.remove_unread(run, bytes.into());
+    }
     if !run.location.is_journaled() {
-        let overhead_max = u64::from(bytes) + counted * u64::from(FIXED_OVERHEAD_BYTES);
-        queue.overhead.remove_transient(overhead_max);
+        queue.overhead.remove_transient(overhead);
         return ctx.store.release(run.location, run.count);
     }
-    let overhead = queue.overhead.estimate(counted, queue.journaled_messages);
     queue.journaled_messages = queue.journaled_messages.saturating_sub(run.count.into());
     queue
         .overhead
@@ -209,5 +225,6 @@ fn drop_run(queue: &mut Queue, run: &Run, bytes: u32, ctx: &mut Ctx<'_>) {
         bytes,
     };
     let journal = &mut ctx.effects.journal;
+    journal.end_range();
     journal.settle_with_overhead(queue.id, SETTLED_PURGED, range, overhead);
 }

@@ -5,29 +5,60 @@ use std::sync::Arc;
 
 use super::{Effects, Machine, QueueRef};
 use crate::queue::Queue;
-use crate::{Obstacle, QueueId, Seq, Store, TargetFilter};
+use crate::{Obstacle, Progress, QueueId, Seq, Store, StuckLetters};
 
 impl Machine {
-    /// Takes back a dead letter that has met `obstacles`, to retry it. `done` are the queues that
-    /// have it. The log records `lacking`.
+    /// Takes back a dead letter that has met `obstacles`, to retry it.
     ///
-    /// Returns the number of stuck letters that the queue has dropped for its length limit.
+    /// Returns `true` if the queue has unroutable letters of an earlier leader or process, for which
+    /// the caller is to call [`Machine::routes_changed`] unless none of them can have a route.
     pub fn dead_stuck(
         &mut self,
         (id, seq): (QueueId, Seq),
-        (done, lacking): (Vec<QueueId>, TargetFilter),
+        progress: Progress,
         mut obstacles: Vec<Obstacle>,
         now_ms: u64,
         store: &dyn Store,
         effects: &mut Effects,
-    ) -> u64 {
+    ) -> bool {
         obstacles.sort_unstable();
         obstacles.dedup();
+        self.stuck.insert(id);
         self.with(id, now_ms, store, effects, |queue, ctx| {
-            queue.dead_stuck(seq, done, lacking, &obstacles, ctx);
-            queue.limit_stuck(ctx)
+            queue.dead_stuck(seq, progress, obstacles, ctx)
         })
-        .unwrap_or(0)
+        .unwrap_or(false)
+    }
+
+    /// Logs a queue's letters in flight, because their target has stalled.
+    pub fn mark_in_flight(
+        &mut self,
+        id: QueueId,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, Queue::mark_in_flight);
+    }
+
+    pub(super) fn find_adopted_letters(&mut self) {
+        for queue in self
+            .queues
+            .values_mut()
+            .filter(|queue| queue.dead.is_some())
+        {
+            queue.release_letter_keys();
+            self.stuck.insert(queue.id);
+        }
+    }
+
+    /// The queues that have stuck letters.
+    pub fn stuck_queues(&mut self) -> impl Iterator<Item = QueueRef<'_>> {
+        let queues = &self.queues;
+        let queue = |id: &QueueId| queues.get(id).map(|queue| QueueRef(queue));
+        self.stuck
+            .retain(|id| queue(id).is_some_and(|queue| queue.stuck_dead_letters() > 0));
+        self.stuck.iter().filter_map(queue)
     }
 
     /// Retries a queue's unroutable letters, because their routes may have changed. They have no
@@ -42,20 +73,13 @@ impl Machine {
         self.with(id, now_ms, store, effects, Queue::routes_changed);
     }
 
-    /// Drops a slice of a queue's oldest [expendable](QueueRef::expendable_bytes) letters, while
-    /// they have more than `keep_bytes`. Returns their number.
-    pub fn give_way(
-        &mut self,
-        id: QueueId,
-        keep_bytes: u64,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) -> u64 {
-        self.with(id, now_ms, store, effects, |queue, ctx| {
-            queue.give_way(keep_bytes, ctx)
-        })
-        .unwrap_or(0)
+    /// The overflowed letters that a `drop-head` queue has dropped since the last call.
+    pub fn take_dropped_letters(&mut self, id: QueueId) -> u64 {
+        let dead = self
+            .queues
+            .get_unrecorded(id)
+            .and_then(|queue| queue.dead.as_mut());
+        dead.map_or(0, |dead| dead.take_dropped())
     }
 
     /// Prepares the deletion of an unused queue, and returns whether it would lose no dead letter.
@@ -87,14 +111,11 @@ impl Machine {
         }
     }
 
-    /// For a dead letter in flight: the sorted obstacles at which it must wait behind older letters,
-    /// and the targets that lacked it under an earlier leader.
-    pub fn dead_letter_state(
-        &self,
-        id: QueueId,
-        seq: Seq,
-    ) -> Option<(Vec<Obstacle>, TargetFilter)> {
-        self.queues.get(&id)?.dead.as_ref()?.state_of(seq)
+    /// The sorted obstacles at which a dead letter in flight must wait behind older letters.
+    pub fn obstacles_ahead(&self, id: QueueId, seq: Seq) -> Vec<Obstacle> {
+        let dead = self.queues.get(&id).and_then(|queue| queue.dead.as_ref());
+        dead.map(|dead| dead.obstacles_ahead(seq))
+            .unwrap_or_default()
     }
 
     /// The number of dead letters in flight, or `None` if no queue has had one.
@@ -117,19 +138,16 @@ impl QueueRef<'_> {
     /// The dead letters that have not reached all their targets. [`QueueRef::depth`] includes only
     /// the stuck ones of a delay queue.
     pub fn dead_letters(&self) -> u64 {
-        self.0.dead.as_ref().map_or(0, |dead| dead.len())
+        self.0.letters().messages
     }
 
     /// The number of those dead letters that have met an [`Obstacle`].
     pub fn stuck_dead_letters(&self) -> u64 {
-        self.0.dead.as_ref().map_or(0, |dead| dead.stuck().0)
+        self.0.dead.as_ref().map_or(0, |dead| dead.stuck().messages)
     }
 
-    /// The stored size of the stuck letters that a TTL or the length limit has removed, and that no
-    /// target takes. It is 0 while stuck letters may be moving on: their copies in the target need
-    /// space, and must not push out the letters that follow them.
-    pub fn expendable_bytes(&self) -> u64 {
-        let dead = self.0.dead.as_ref();
-        dead.map_or(0, |dead| dead.expendable_bytes())
+    /// Those letters by their reason and their cause. Several items may have the same of both.
+    pub fn stuck_letters(&self) -> impl Iterator<Item = StuckLetters> {
+        self.0.dead.iter().flat_map(|dead| dead.stuck_letters())
     }
 }

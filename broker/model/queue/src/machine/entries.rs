@@ -206,7 +206,7 @@ impl Machine {
             .map(|slot| {
                 let queue = self.queues.get(&slot.queue)?;
                 (queue.settings.overflow != Overflow::DropHead && !entry.is_committed).then(|| {
-                    let passes_on = queue.passes_on(entry, store);
+                    let passes_on = queue.passes_on(entry);
                     let marks = passes_on.then(|| (queue.next_seq, Vec::new()));
                     (
                         queue.capacity(entry.ops(), armed || queue.awaits_reattach, now_ms),

@@ -85,9 +85,7 @@ impl Machine {
     /// The queues that a restart would drop or take messages from, in ascending order.
     pub fn transient_queues(&self) -> Vec<QueueId> {
         let is_transient = |queue: &Queue| {
-            let depth = queue.depth();
-            let messages = depth.ready + depth.unacked + queue.aside().count() as u64;
-            !queue.settings.durable || messages > queue.journaled_messages
+            !queue.settings.durable || queue.account().waiting > queue.journaled_messages
         };
         let queues = self.queues.values().filter(|queue| is_transient(queue));
         let mut ids = Vec::from_iter(queues.map(|queue| queue.id));
@@ -100,8 +98,8 @@ impl Machine {
         let mut all = self.notes();
         let exported = ids.iter().filter_map(|id| self.queues.get(id));
         for queue in exported.filter(|queue| queue.has_notes()) {
-            let mut notes = queue.checkpoint_notes();
-            notes.overhead = queue.overhead.of_all();
+            let mut notes = queue.export_notes();
+            notes.bounds = queue.checkpoint_notes().bounds;
             all.0.insert(queue.id, notes);
         }
         all
@@ -110,10 +108,11 @@ impl Machine {
     /// An estimate of the bytes that [`Machine::export`] appends for all queues.
     pub fn unjournaled_bytes(&self) -> u64 {
         let bytes = self.queues.values().map(|queue| {
-            let depth = queue.depth();
-            let messages = (depth.ready + depth.unacked).saturating_sub(queue.journaled_messages);
-            let bodies = depth.ready_bytes + depth.unacked_bytes;
-            bodies.saturating_sub(queue.journaled_bytes) + messages * OVERHEAD_BYTES
+            let messages = queue
+                .account()
+                .waiting
+                .saturating_sub(queue.journaled_messages);
+            queue.body_bytes().saturating_sub(queue.journaled_bytes) + messages * OVERHEAD_BYTES
         });
         bytes.sum()
     }
@@ -131,8 +130,9 @@ impl Machine {
     ) -> Result<Option<QueueId>, StoreError> {
         for queue in self.queues.values() {
             let mut found = in_memory(queue).any(|hot| u64::from(hot.size) > limit);
-            let runs = queue.ready.parts().flat_map(|(_, _, tail)| tail.iter());
-            for run in runs.filter(|run| queue.ready.bytes() > limit && may_hold(run.location)) {
+            let runs = queue.runs().flat_map(RunSet::iter);
+            let bytes = queue.body_bytes();
+            for run in runs.filter(|run| bytes > limit && may_hold(run.location)) {
                 read_run(queue.id, run, store, &mut |stored| {
                     let chunk = stored.message.chunk_of_view();
                     let op = chunk.map_or(&stored.message, |(op, _)| op);
@@ -171,7 +171,8 @@ fn capture_unjournaled(queue: &Queue, state: &mut QueueState) -> QueueCapture {
             state.returns.insert(hot.seq, hot.returns);
         }
     }
-    for (level, _, tail) in queue.ready.parts() {
+    let tails = queue.ready.parts().map(|(level, _, tail)| (level, tail));
+    for (level, tail) in tails.chain(queue.letter_runs().map(|runs| (0, runs))) {
         let mut paged = RunSet::default();
         let runs = tail.iter_in(|id| !Location(u64::from(id) << 32).is_journaled());
         runs.for_each(|run| paged.push_run(run));

@@ -71,7 +71,7 @@ impl Machine {
     /// Gives a queue's notes to the replica that has adopted its [export](Machine::export).
     pub fn export_notes(&self, id: QueueId, replica: &mut Replica) {
         if let Some(queue) = self.queues.get(&id).filter(|queue| queue.has_notes()) {
-            replica.adopt_notes(id, queue.notes(&|_, _| None, 0));
+            replica.adopt_notes(id, queue.export_notes());
         }
     }
 
@@ -186,6 +186,7 @@ impl Machine {
             planned: _,
             overhead: _,
             holds: _,
+            lines: _,
         } = Notes::decode(&mut ByteReader::new(piece))?;
         if self.lead != Lead::Local {
             self.announce(id, effects);

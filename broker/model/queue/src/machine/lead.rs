@@ -78,6 +78,7 @@ impl Machine {
             }
         }
         machine.adopt_keys(replica.seen_keys());
+        machine.find_adopted_letters();
         machine
     }
 
@@ -350,7 +351,7 @@ impl Machine {
 
 impl Queue {
     /// Takes over restored state.
-    pub(super) fn adopt(&mut self, state: QueueState, notes: Notes, now_ms: u64) {
+    pub(super) fn adopt(&mut self, mut state: QueueState, mut notes: Notes, now_ms: u64) {
         if is_observed() {
             let stored = state.levels.iter().flat_map(|runs| runs.ranges());
             stored.for_each(|seqs| report(self.id, || Event::Restored(seqs)));
@@ -360,9 +361,11 @@ impl Queue {
             **stream = Stream::new(self.next_seq);
         }
         self.restored_below = self.next_seq;
+        let lines = std::mem::take(&mut notes.lines);
         self.adopt_notes(notes, state.delivered_end, now_ms);
         self.overhead.report(self.id);
         self.journaled_bytes = state.bytes;
+        let letters = self.adopt_lines(lines, &mut state);
         self.may_have_restored_expiration = self.stream.is_none();
         self.returns = state
             .returns
@@ -370,14 +373,18 @@ impl Queue {
             .filter(|(seq, n)| **n > 0 && state.contains(**seq))
             .map(|(seq, n)| (*seq, *n))
             .collect();
-        self.restore_marks(state.bytes);
         self.restore_retries(&state.returns);
+        let counts = state.returns.into_iter();
+        let counts = counts
+            .filter(|(seq, count)| marked(*count).is_some() && self.returns.contains_key(seq));
+        let marks = Vec::from_iter(counts);
         let before = self.ready.messages();
         for (level, runs) in state.levels.into_iter().enumerate() {
             self.ready.restore(level, runs);
         }
-        self.tally.inherit(self.ready.messages() - before);
+        self.tally.inherit(self.ready.messages() - before + letters);
         self.ready.set_bytes(state.bytes);
+        self.append_marks(&marks);
         self.restore_ttls(state.ttls);
         self.journaled_messages = self.count_journaled();
     }

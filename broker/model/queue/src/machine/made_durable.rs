@@ -40,10 +40,14 @@ impl Machine {
         for stored in &slice {
             queue.journaled_messages += 1;
             queue.journaled_bytes += u64::from(stored.message.body_len());
+            let mut overhead = 0;
             if queue.overhead.includes(stored.seq) {
-                let overhead = stored.message.overhead();
+                overhead = stored.message.overhead();
                 queue.overhead.remove_transient(overhead.into());
                 queue.overhead.add(stored.seq, overhead, true, false);
+            }
+            if let Some(dead) = &mut queue.dead {
+                dead.note_journaled(stored.seq, &stored.message, overhead.into());
             }
             if stored.location.is_some() {
                 store.release(stored.location, 1);
@@ -86,10 +90,7 @@ fn unjournaled_slice(
         }
     }
     let is_of_pager = |segment: u32| !Location(u64::from(segment) << 32).is_journaled();
-    let tails = queue
-        .ready
-        .parts()
-        .flat_map(|(_, _, tail)| tail.iter_in(is_of_pager));
+    let tails = queue.runs().flat_map(|runs| runs.iter_in(is_of_pager));
     let tails = tails.filter(|run| run.first < end);
     for run in paged.into_iter().chain(tails) {
         if bytes >= SLICE_BYTES {

@@ -59,11 +59,12 @@ use crate::handover::GroupNotes;
 use crate::history::{Hold, report_hold};
 use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, RequeueBudget, Staging};
 use crate::{
-    DeadReason, Depth, Link, Message, QueueId, QueueState, Seq, Settings, Share, Store, StoreError,
-    Waiter,
+    DeadReason, Depth, Link, Message, Progress, QueueId, QueueState, Seq, Settings, Share, Store,
+    StoreError, Waiter,
 };
 
-/// A message in flight to the dead-letter exchange.
+/// A message in flight to the dead-letter exchange. It is still live at its source, until
+/// [`Machine::dead_lettered`] says that its targets have it.
 #[derive(Debug)]
 pub struct DeadLetter {
     /// The source queue.
@@ -76,15 +77,12 @@ pub struct DeadLetter {
     pub reason: DeadReason,
     /// An earlier leader, or this node before a restart, may already have sent it.
     pub again: bool,
-    /// Always `true`: it is still live at the source. Call [`Machine::dead_lettered`] once it is
-    /// enqueued at its targets.
-    pub held: bool,
     /// At-least-once: call [`Machine::dead_stuck`] instead if a target refuses it or none exists.
     pub sure: bool,
     /// It was refused before.
     pub refused: bool,
-    /// The queues that accepted an earlier attempt.
-    pub done: Vec<QueueId>,
+    /// The result of the earlier attempts.
+    pub progress: Progress,
     /// The letter's share of the in-flight limit. Keep it while a copy of the message is in memory.
     pub share: Share,
 }
@@ -251,6 +249,8 @@ pub struct Machine {
     replay_amendments: Amendments,
     /// The queues that have deduplication keys.
     keyed: BTreeSet<QueueId>,
+    /// It includes the queues that have stuck letters.
+    stuck: BTreeSet<QueueId>,
     timers: BinaryHeap<Reverse<(u64, QueueId)>>,
     table: Vec<(QueueId, Seq)>,
     /// Deliveries not yet passed to their connections; empty between calls.
@@ -287,6 +287,7 @@ impl Machine {
             replay_notes: GroupNotes::default(),
             replay_amendments: Amendments::default(),
             keyed: BTreeSet::new(),
+            stuck: BTreeSet::new(),
             timers: BinaryHeap::new(),
             table: Vec::new(),
             staging: Staging::default(),
@@ -331,6 +332,7 @@ impl Machine {
     pub fn remove(&mut self, id: QueueId, store: &dyn Store) -> Option<Removed> {
         let mut queue = self.queues.remove(&id)?;
         self.keyed.remove(&id);
+        self.stuck.remove(&id);
         self.holds.remove_queue(id);
         if !queue.has_conditional_delete {
             self.note_unconditional_delete(id);
@@ -355,7 +357,7 @@ impl Machine {
                 consumer.spec.link.cancelled(consumer.spec.handle);
             }
         }
-        if depth.ready + depth.unacked > u64::from(REQUEUE_MAX) || queue.keys.is_some() {
+        if queue.account().waiting > u64::from(REQUEUE_MAX) || queue.keys.is_some() {
             store.dispose(queue);
         }
         Some(Removed { depth, wakes })

@@ -29,17 +29,13 @@ impl QueueRef<'_> {
         let others = holders
             .filter_map(|(_, consumer)| consumer.held().next())
             .chain(queue.parked.iter().filter_map(|it| it.hot().next()))
-            .chain(queue.reserved.iter().filter_map(|it| it.hot().next()))
-            .chain(
-                queue
-                    .dead
-                    .iter()
-                    .filter_map(|dead| dead.stuck_from(0).next()),
-            );
+            .chain(queue.reserved.iter().filter_map(|it| it.hot().next()));
+        let stuck = queue.dead.as_ref().and_then(|dead| dead.first_stuck());
         let all = queue
             .ready
             .firsts()
-            .chain(others.map(|hot| (hot.seq, Some(hot))));
+            .chain(others.map(|hot| (hot.seq, Some(hot))))
+            .chain(stuck.map(|seq| (seq, None)));
         let (seq, hot) = all.min_by_key(|(seq, _)| *seq)?;
         Some((
             seq,

@@ -121,6 +121,7 @@ impl Machine {
                 }
             }
         }
+        self.find_adopted_letters();
         for queue in self.queues.values_mut() {
             // Downtime does not count as idle time.
             queue.last_used_ms = now_ms;
@@ -210,6 +211,8 @@ impl FrozenQueues {
 struct FrozenQueue {
     /// Its levels are the tails, which include messages in the pager.
     state: QueueState,
+    /// The lines of dead letters. They are never ready again, so they join the lowest level.
+    letters: Vec<RunSet>,
     /// The journaled messages of each level that are not in its tail, in any order.
     hot: Vec<Vec<(Seq, Location)>>,
     /// The parts of [`QueueState::returns`], which takes too long to build under the lock. A later
@@ -229,6 +232,9 @@ impl FrozenQueue {
         }
         state.returns.extend(self.retry_times);
         state.levels.resize_with(hot.len(), RunSet::default);
+        for runs in self.letters {
+            state.levels[0].merge(runs);
+        }
         for (level, mut hot) in state.levels.iter_mut().zip(hot) {
             let mut tail = std::mem::take(level).into_journaled();
             hot.sort_unstable_by_key(|(seq, _)| *seq);
@@ -251,6 +257,7 @@ fn freeze_queue(q: &Queue) -> FrozenQueue {
     let mut levels: Vec<Vec<(Seq, Location)>> =
         vec![Vec::new(); usize::from(q.settings.max_priority) + 1];
     let mut counts = Vec::from_iter(q.returns.iter().map(|(s, n)| (*s, *n)));
+    counts.extend(q.line_marks());
     let mut hot_counts = Vec::new();
     if q.settings.delivery_limit.is_some() {
         let clients = q.consumers.iter().filter(|(_, c)| !c.spec.link.is_mover());
@@ -284,6 +291,7 @@ fn freeze_queue(q: &Queue) -> FrozenQueue {
     };
     FrozenQueue {
         state,
+        letters: q.letter_runs().cloned().collect(),
         hot: levels,
         counts,
         hot_counts,

@@ -127,24 +127,12 @@ impl Queue {
         if !self.settings.is_delay_queue() {
             return (0, 0);
         }
-        let (stuck, bytes) = self.dead.as_ref().map_or((0, 0), |dead| dead.stuck());
+        let stuck = self.dead.as_ref().map(|dead| dead.stuck());
+        let (stuck, bytes) = stuck.map_or((0, 0), |stuck| (stuck.messages, stuck.bytes));
         let parked = self.parked.as_ref();
         parked.map_or((stuck, bytes), |it| {
             (stuck + it.len(), bytes + it.body_bytes())
         })
-    }
-
-    /// Returns a delay queue's due messages that are not in flight to their lanes, for a purge.
-    pub(super) fn put_back_due(&mut self) {
-        if let Some(dead) = self
-            .dead
-            .as_mut()
-            .filter(|_| self.settings.is_delay_queue())
-        {
-            let unsent = dead.take_unsent(usize::MAX, |_| true).into_iter();
-            let due: Vec<Hot> = unsent.map(|(hot, _)| hot).collect();
-            self.ready.put_all_back(due);
-        }
     }
 
     /// Like [`Queue::peek_ready`], but a delay queue's stuck and parked messages come first.
@@ -158,10 +146,17 @@ impl Queue {
         let (count, _) = self.parked_ready();
         let parked = self.parked.iter().filter(|_| count > 0);
         let dead = self.dead.iter().filter(|_| count > 0);
-        let stuck = dead.flat_map(|dead| dead.stuck_from(0));
-        let parked = (1..).zip(stuck.chain(parked.flat_map(|parked| parked.by_due_time())));
+        let stuck_count = dead.clone().map(|dead| dead.stuck().messages).sum();
+        let to_usize = |count| usize::try_from(count).unwrap_or(usize::MAX);
+        let stuck = dead.flat_map(|dead| dead.peek(to_usize(skip), self.id, store));
+        let parked = parked.flat_map(|parked| parked.by_due_time());
+        let parked = parked.skip(to_usize(skip.saturating_sub(stuck_count)));
         let mut found = Vec::new();
-        for (position, hot) in parked.skip(usize::try_from(skip).unwrap_or(usize::MAX)) {
+        for (hot, position) in stuck
+            .chain(parked.cloned().map(Ok))
+            .zip(skip.saturating_add(1)..)
+        {
+            let hot = &hot?;
             if found.len() >= messages_max || bytes_max == 0 {
                 return Ok(found);
             }

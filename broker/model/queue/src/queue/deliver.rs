@@ -120,7 +120,7 @@ impl Queue {
         {
             return Ok(true);
         }
-        if self.consumers.awaits_predecessor() || self.pauses_for_letters(ctx) {
+        if self.consumers.awaits_predecessor() || self.pauses_for_retries(ctx) {
             return Ok(true);
         }
         let turn = self.turn;

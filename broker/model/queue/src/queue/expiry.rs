@@ -15,6 +15,7 @@ pub(super) struct Quota {
 
 impl Quota {
     const BYTES: u64 = 32 << 20;
+    pub(super) const BACKLOG_MESSAGES: usize = 8 * 1024;
 
     /// The quota for expired messages.
     pub(super) fn expired() -> Quota {
@@ -37,7 +38,7 @@ impl Quota {
     /// The quota for overflow when no publish is being applied.
     fn backlog() -> Quota {
         Quota {
-            messages: 8 * 1024,
+            messages: Quota::BACKLOG_MESSAGES,
             bytes: Quota::BYTES,
         }
     }
@@ -231,11 +232,6 @@ impl Queue {
             quota.take(&hot);
             self.count_expired(ctx);
             self.discard(hot, DeadReason::Expired, ctx);
-            if why != Expire::InTime && self.has_many_letters() {
-                // The rest cost little memory in the ready list. Delivery resumes once enough dead
-                // letters have arrived.
-                return Ok(false);
-            }
         }
         Ok(false)
     }

@@ -19,10 +19,10 @@ impl Queue {
             is_paused: _,
             counts_only_failures: _,
             // The log has these at all times. The notes add the order of `ready`, and which of the
-            // `dead` letters a target may have.
+            // `dead` letters are in flight.
             next_seq: _,
             ready,
-            dead,
+            dead: _,
             returns: _,
             parked: _,
             amendments: _,
@@ -100,12 +100,9 @@ impl Queue {
                 consumers: round.filter_map(|slot| names(*id, slot)).collect(),
             }
         };
-        let letters = dead.iter().flat_map(|dead| dead.possibly_arrived());
         let exact = Planned {
             delivered_below: delivered.below,
-            doubted_below: letters.fold(inherited.doubt().below, |end, hot| {
-                end.max(hot.seq.saturating_add(1))
-            }),
+            doubted_below: inherited.doubt().below.max(self.doubted_letters_end()),
             idle_ms: match consumers.attached == 0 && !awaits_reattach {
                 true => now_ms.saturating_sub(*last_used_ms),
                 false => 0,
@@ -130,7 +127,17 @@ impl Queue {
             overhead: overhead.of_all(),
             // The log has these at all times.
             holds: Default::default(),
+            lines: Default::default(),
         }
+    }
+
+    /// The notes for the replica or the checkpoint that has the queue's export.
+    pub fn export_notes(&self) -> Notes {
+        let mut notes = self.notes(&|_, _| None, 0);
+        if !self.settings.logs_only_marks {
+            notes.lines = self.logged_lines(true);
+        }
+        notes
     }
 
     /// The notes for a standalone node's checkpoint.
@@ -138,6 +145,9 @@ impl Queue {
         let mut notes = self.notes(&|_, _| None, 0);
         notes.bounds = self.stored_bounds();
         notes.overhead = self.overhead.of_journaled();
+        if !self.settings.logs_only_marks {
+            notes.lines = self.logged_lines(false);
+        }
         notes
     }
 
@@ -154,6 +164,8 @@ impl Queue {
             overhead,
             // See `Machine::restore_holds`.
             holds: _,
+            // See `Queue::adopt_lines`.
+            lines: _,
         } = notes;
         self.overhead = Overhead::restored(overhead);
         if let Some(stream) = &mut self.stream {

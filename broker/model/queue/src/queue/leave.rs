@@ -100,7 +100,7 @@ impl Queue {
             self.unacked
         };
         let parked = self.parked.as_ref().map_or(0, |parked| parked.len());
-        let letters = self.dead.as_ref().map_or(0, |dead| dead.len());
+        let letters = self.letters().messages;
         let mut account = self.tally.account();
         account.waiting =
             self.ready.messages() + unacked + parked + letters + self.reserved_depth().0;

@@ -120,8 +120,8 @@ impl Queue {
         length.messages >= limit.messages / 2 || length.bytes >= limit.bytes / 2
     }
 
-    /// Takes restored dead letters out of the ready list before [`Self::capacity`], as far as that
-    /// needs no wait for the disk. The queue's next run reports a failed read.
+    /// Takes restored dead letters out of the ready list, for [`Self::capacity`] or during a restore,
+    /// as far as that needs no wait for the disk. The queue's next run reports a failed read.
     pub fn prepare_capacity(&mut self, ctx: &mut Ctx<'_>) {
         if self.has_marks() {
             let _ = self.bounded(ctx, Queue::take_marked);

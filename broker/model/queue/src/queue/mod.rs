@@ -40,7 +40,7 @@ mod waiting;
 pub(crate) use self::ahead::Ahead;
 use self::dead::Dead;
 pub(crate) use self::dead::marked;
-pub use self::dead::{Obstacle, Share, TargetFilter, UnderWay};
+pub use self::dead::{Share, StuckLetters, TargetFilter, UnderWay};
 pub(crate) use self::deliver::{Place, Staging};
 use self::expiry::{Expire, Quota, Ttls};
 use self::parked::Parked;
@@ -62,7 +62,7 @@ use crate::history::{Event, report};
 use crate::machine::{Effects, GetResult, Settle};
 use crate::overhead::Overhead;
 use crate::ready::{Hot, Ready, Refill};
-use crate::{DeadReason, Location, QueueId, Run, Seq, Settings, Store, StoreError};
+use crate::{DeadReason, Location, QueueId, Run, RunSet, Seq, Settings, Store, StoreError};
 
 /// How many messages a queue holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -391,7 +391,7 @@ impl Queue {
         self.is_paused = is_paused;
         self.has_stale_rules = true;
         if let Some(dead) = &mut self.dead {
-            dead.settings_changed();
+            dead.settings_changed(&self.settings, &settings);
         }
         self.was_transient |= settings.durable && !self.settings.durable;
         if settings.delivery_limit.is_some() != self.settings.delivery_limit.is_some() {
@@ -444,6 +444,7 @@ impl Queue {
             if let Some(stream) = &mut self.stream {
                 stream.forget();
             }
+            self.prepare_capacity(ctx);
             return false;
         }
         let (result, is_deferred) = self.bounded(ctx, Queue::try_run);
@@ -463,7 +464,10 @@ impl Queue {
         if self.reserved.is_some() {
             self.expire_reservations(ctx.now_ms, ctx);
         }
-        self.send_waiting(ctx)?;
+        if self.dead.is_some() {
+            self.take_marked(ctx)?;
+            self.send_waiting(ctx);
+        }
         if self.settings.is_delay_queue() {
             return self.run_delay_queue(ctx);
         }
@@ -686,7 +690,18 @@ impl Queue {
             .filter(|hot| hot.location.is_journaled())
     }
 
-    /// The live messages that are neither ready nor with a consumer: dead letters and parked ones.
+    /// The messages that are in runs: the tails of the ready list, and the lines of dead letters.
+    pub fn runs(&self) -> impl Iterator<Item = &RunSet> {
+        let tails = self.ready.parts().map(|(_, _, tail)| tail);
+        tails.chain(self.letter_runs())
+    }
+
+    pub fn letter_runs(&self) -> impl Iterator<Item = &RunSet> {
+        self.dead.iter().flat_map(|dead| dead.runs())
+    }
+
+    /// The live messages that are neither ready, in a run nor with a consumer: dead letters and
+    /// parked ones.
     pub fn aside(&self) -> impl Iterator<Item = &Hot> {
         let dead = self.dead.iter().flat_map(|dead| dead.hot());
         dead.chain(self.parked_hot())
@@ -703,10 +718,10 @@ impl Queue {
 
     /// Recounts the journaled messages, to verify `journaled_messages`.
     pub fn count_journaled(&self) -> u64 {
-        let waiting = self.ready.parts().map(|(_, hot, tail)| {
-            hot.filter(|hot| hot.location.is_journaled()).count() as u64 + tail.journaled_len()
-        });
-        self.held().count() as u64 + waiting.sum::<u64>()
+        let ready = self.ready.parts().flat_map(|(_, hot, _)| hot);
+        let ready = ready.filter(|hot| hot.location.is_journaled());
+        let in_runs: u64 = self.runs().map(RunSet::journaled_len).sum();
+        ready.chain(self.held()).count() as u64 + in_runs
     }
 
     /// Updates a relocated message's location. Returns `false` if it is held by a consumer or gone.
@@ -717,8 +732,12 @@ impl Queue {
             self.ready.relocate(seq, to);
             return true;
         }
+        let barrier = self.ready.barrier();
         self.ready.relocate(seq, to)
-            || self.dead.as_mut().is_some_and(|d| d.relocate(seq, to))
+            || self
+                .dead
+                .as_mut()
+                .is_some_and(|dead| dead.relocate(seq, to, barrier))
             || self.parked.as_mut().is_some_and(|p| p.relocate(seq, to))
             || self.reserved.as_mut().is_some_and(|r| r.relocate(seq, to))
     }

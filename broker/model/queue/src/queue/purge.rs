@@ -61,9 +61,14 @@ fn release_evicted<'a>(hot: impl Iterator<Item = &'a Hot>, store: &dyn Store) {
 impl Queue {
     /// Drops all ready messages and returns their number.
     ///
-    /// The log gets one range for all messages between two unacked ones, including the gaps that
+    /// The log gets one range for all messages between two that stay, including the gaps that
     /// settled messages have left. Its size therefore does not depend on the backlog.
     pub fn purge(&mut self, ctx: &mut Ctx<'_>) -> u64 {
+        if let Err(error) = self.take_marked(ctx) {
+            // The ready list has dead letters, which a purge keeps.
+            ctx.effects.failure.get_or_insert(error);
+            return 0;
+        }
         self.finish_requeue(ctx);
         self.expire_reservations(u64::MAX, ctx);
         self.put_back_due();
@@ -102,7 +107,10 @@ impl Queue {
         }
         let mut held: Vec<Seq> = self.held().map(|hot| hot.seq).collect();
         held.sort_unstable();
+        let sizes = self.dead.as_ref().map(|dead| dead.filed_sizes());
+        let (journaled_letters, transient_letters) = sizes.unwrap_or_default();
         let held_bytes: u64 = self.held().map(|hot| u64::from(hot.size)).sum();
+        let held_bytes = held_bytes + journaled_letters.bodies;
         // Only the sum of the bodies' sizes is known. A range carries less than 4 GiB of it, and
         // only if it has a live message, so the width guarantees enough such ranges.
         let mut bytes = self.journaled_bytes.saturating_sub(held_bytes);
@@ -114,13 +122,20 @@ impl Queue {
         let mut count_after = std::mem::replace(&mut self.overhead, Overhead::NOT_STARTED);
         let with_consumers = self.consumers.iter().flat_map(|(_, c)| c.held());
         // The first range carries all of the overhead.
-        let mut overhead = count_after.keep_only(with_consumers.chain(self.aside()));
+        let unfiled = self.dead.iter().flat_map(|dead| dead.unfiled());
+        let kept = with_consumers.chain(self.parked_hot()).chain(unfiled);
+        let filed = (journaled_letters.overhead, transient_letters.overhead);
+        let mut overhead = count_after.keep_only(kept, filed);
         self.overhead = count_after;
         let mut from = 1;
         while let Some(first) = purged.first_from(from) {
             let next_held = held.get(held.partition_point(|seq| *seq <= first));
             let end = first.saturating_add(width).min(last.saturating_add(1));
-            from = next_held.map_or(end, |seq| end.min(*seq));
+            let letters = self
+                .letter_runs()
+                .filter_map(|runs| runs.first_in(first, end));
+            let kept = letters.map(|run| run.first).chain(next_held.copied());
+            from = kept.fold(end, Seq::min);
             let share = bytes.min(range_max);
             bytes -= share;
             let range = SettledRange {
@@ -132,13 +147,15 @@ impl Queue {
             let journal = &mut ctx.effects.journal;
             journal.settle_with_overhead(self.id, SETTLED_PURGED, range, overhead);
         }
-        self.journaled_messages = held.len() as u64;
+        let filed: u64 = self.letter_runs().map(RunSet::journaled_len).sum();
+        self.journaled_messages = held.len() as u64 + filed;
         self.journaled_bytes = held_bytes;
         if let Some(amendments) = self.amendments.take() {
             let with_consumers = self.consumers.iter().flat_map(|(_, c)| c.held());
             let live = with_consumers.chain(self.aside()).map(|hot| hot.seq);
             let live: FxHashSet<Seq> = live.collect();
-            self.amendments = amendments.only(|seq| live.contains(&seq));
+            let is_filed = |seq| self.dead.as_ref().is_some_and(|dead| dead.is_filed(seq));
+            self.amendments = amendments.only(|seq| live.contains(&seq) || is_filed(seq));
         }
         if !self.returns.is_empty() {
             let held: FxHashSet<Seq> = held.into_iter().collect();
@@ -169,9 +186,9 @@ impl Queue {
 
     /// Releases the messages that are in the pager. The queue is about to be dropped.
     pub fn release_paged(&self, store: &dyn Store) {
-        for (_, hot, tail) in self.ready.parts() {
-            release_evicted(hot, store);
-            release_paged(tail, store);
+        release_evicted(self.ready.parts().flat_map(|(_, hot, _)| hot), store);
+        for runs in self.runs() {
+            release_paged(runs, store);
         }
         // A stream's consumers hold copies of messages that stay in its runs.
         if self.stream.is_none() {

@@ -82,7 +82,7 @@ impl Queue {
             listing.add_ascending(items.map(|(_, item)| &item.hot), State::Ready);
         }
         if let Some(dead) = &self.dead {
-            listing.add_ascending(dead.stuck_from(listing.seqs().start), State::Stuck);
+            dead.list(listing);
         }
     }
 
@@ -158,16 +158,9 @@ impl Queue {
             return false;
         }
         let mut taken = self.ready.take_picks(picks, &[], &self.returns);
-        let mut is_done = true;
         for &Pick { seq, .. } in picks {
             taken.extend(self.reserved.as_mut().and_then(|it| it.remove(seq)));
             taken.extend(self.parked.as_mut().and_then(|it| it.remove(seq)));
-            if let Some(dead) = &mut self.dead {
-                match dead.is_in_flight(seq) {
-                    true => is_done &= !dead.is_stuck(seq),
-                    false => taken.extend(dead.take_unread(seq)),
-                }
-            }
         }
         taken.sort_unstable_by_key(|hot| hot.seq);
         for hot in &taken {
@@ -176,7 +169,7 @@ impl Queue {
             self.leave(hot, reason, ctx);
         }
         self.unreserve(|item| item.job == job, ctx);
-        is_done
+        self.dead.is_none() || self.remove_stuck(picks, reason, ctx)
     }
 
     /// Ends the reservations whose deadline is `now_ms` or earlier, and sets the timer for the others.

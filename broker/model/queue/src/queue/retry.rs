@@ -221,10 +221,16 @@ impl Queue {
         }
     }
 
-    /// Whether so many messages wait for a retry that tight memory is to stop further deliveries.
+    /// Whether deliveries pause, because their requeue would add to very many retries while memory
+    /// is tight. It then sets the timer to check again.
     #[inline]
-    pub(super) fn has_many_retries(&self) -> bool {
-        self.retrying().0 >= PARKED_MAX
+    pub(super) fn pauses_for_retries(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        const POLL_MS: u64 = 20;
+        let pauses = self.retrying().0 >= PARKED_MAX && ctx.store.memory_tight();
+        if pauses {
+            self.ring(ctx.now_ms.saturating_add(POLL_MS), ctx);
+        }
+        pauses
     }
 
     /// Returns all parked messages to the ready list, for a purge or to park them again.

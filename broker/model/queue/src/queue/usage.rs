@@ -167,7 +167,7 @@ impl Queue {
     /// The body bytes of all messages that the queue holds, in any state.
     pub fn body_bytes(&self) -> u64 {
         let parked = self.parked.as_ref().map_or(0, |it| it.body_bytes());
-        let dead = self.dead.as_ref().map_or(0, |it| it.body_bytes());
+        let dead = self.letters().bytes;
         self.ready.bytes() + self.depth().unacked_bytes + self.reserved_depth().1 + parked + dead
     }
 
@@ -194,8 +194,7 @@ impl Queue {
         let holders = || self.consumers.iter().filter(|_| self.stream.is_none());
         let ready_in_memory = in_memory(ready());
         let unacked_in_memory = in_memory(holders().flat_map(|(_, it)| it.held()));
-        let bodies = ready_in_memory.1 + unacked_in_memory.1 + in_memory(self.parked_hot()).1;
-        let bodies = bodies + self.dead.as_ref().map_or(0, |dead| dead.memory_bytes());
+        let bodies = ready_in_memory.1 + unacked_in_memory.1 + in_memory(self.aside()).1;
         let oldest = holders().filter_map(|(_, it)| it.held().next());
         let oldest = oldest.min_by_key(|hot| hot.seq);
         let heads = [
@@ -215,7 +214,7 @@ impl Queue {
             ready_in_memory,
             unacked_in_memory,
             journaled_bytes: self.journaled_bytes,
-            dead_letter_bytes: self.dead.as_ref().map_or(0, |dead| dead.body_bytes()),
+            dead_letter_bytes: self.letters().bytes,
             high_and_returned: (self.ready.is_rabbitmq_4() && !self.counts_only_failures)
                 .then(|| self.high_and_returned()),
             by_priority: self.counts_only_failures.then(|| self.by_priority()),

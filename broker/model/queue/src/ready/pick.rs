@@ -31,7 +31,7 @@ impl Ready {
                 listing.add_ascending(list.range(from..), State::Ready);
             }
             listing.add_ascending(level.beside.values_from(start), State::Ready);
-            listing.add_runs(level.tail.iter_from(start));
+            listing.add_runs(level.tail.iter_from(start), State::Ready);
         }
     }
 

@@ -15,8 +15,8 @@ use leveret_queue::dispatch::{KeyRules, KeySource, Rules};
 use leveret_queue::entry::{EntryReader, MemoryGauge, Op, SETTLED_PURGED, batch};
 use leveret_queue::{
     Budgets, ConsumerSpec, Delivery, Effects, EntryBuf, EntryBuilder, Limiter, Link, Location,
-    Machine, Message, NewMessage, Outcome, QueueId, QueueState, Run, Seq, Settings, Standing,
-    Store, StoreError, Stored, Tenant, UnderWay, Waiter, checkpoint,
+    Machine, Message, NewMessage, Outcome, QueueId, Run, Seq, Settings, Standing, Store,
+    StoreError, Stored, Tenant, UnderWay, Waiter, checkpoint,
 };
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -659,8 +659,9 @@ impl Node {
 
     pub fn take_checkpoint(&mut self) {
         let snapshot = self.machine.snapshot();
-        let bytes = checkpoint::encode(&snapshot);
+        let mut bytes = checkpoint::encode(&snapshot);
         assert_eq!(checkpoint::decode(&bytes).as_ref(), Ok(&snapshot));
+        self.machine.notes().append_section(&mut bytes);
         self.checkpoint = Some((self.log.len(), bytes));
         for segment in std::mem::take(&mut self.moved) {
             self.store.delete_segment(segment);
@@ -676,8 +677,9 @@ impl Node {
         let mut from = 0;
         if let Some((covered, bytes)) = self.checkpoint.as_ref().filter(|_| use_checkpoint) {
             from = *covered;
-            let states: Vec<(QueueId, QueueState)> =
-                checkpoint::decode(bytes).expect("encoded here");
+            let (states, mut sections) =
+                checkpoint::decode_whole(bytes, &mut |_| None).expect("encoded here");
+            machine.restore_notes(&mut sections);
             for (id, state) in states {
                 if self.queues.contains_key(&id) {
                     machine.restore(id, state);

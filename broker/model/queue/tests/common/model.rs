@@ -1,7 +1,7 @@
 //! The reference model: a queue as a simple sorted list. It validates the deliveries that the
 //! machine's links received.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_queue::{DeadReason, Overflow, Seq, Settings};
 
@@ -35,8 +35,10 @@ pub struct Msg {
     pub returns: u32,
     pub redelivered: bool,
     pub place: Place,
-    /// It is a dead letter that has met an obstacle since the last restart.
+    /// It is a dead letter that has met an obstacle.
     pub is_stuck: bool,
+    /// It is a dead letter in a line, so the log has no count or mark for it.
+    pub is_filed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -69,7 +71,9 @@ pub struct Model {
     pub settings: Settings,
     pub msgs: BTreeMap<Seq, Msg>,
     pub takers: BTreeMap<Key, Taker>,
-    pub delivered_end: Seq,
+    /// The delivery watermark, and the delivered messages that have overtaken others.
+    delivered_end: Seq,
+    overtakers: BTreeSet<Seq>,
     /// The highest sequence number assigned, and the highest that survives a restart.
     pub last_seq: Seq,
     pub journaled_seq: Seq,
@@ -97,6 +101,9 @@ impl Model {
 
     /// A message's delivery count after a restart. With a limit, a delivery counts at once.
     pub fn stored_returns(&self, m: &Msg) -> u32 {
+        if m.is_filed {
+            return 0;
+        }
         let is_held = matches!(m.place, Place::Held(..));
         m.returns + u32::from(is_held && self.settings.delivery_limit.is_some())
     }
@@ -139,7 +146,7 @@ impl Model {
     /// The messages and bytes that count towards the length limit, including stuck
     /// at-least-once dead letters.
     pub fn length(&self) -> (u64, u64) {
-        let at_least_once = self.settings.sure_dead_letters;
+        let at_least_once = self.settings.says_at_least_once;
         let all = self.msgs.values();
         let counted = all.filter(|m| m.place == Place::Ready || at_least_once && m.is_stuck);
         counted.fold((0, 0), |(n, b), m| (n + 1, b + u64::from(m.size)))
@@ -227,7 +234,7 @@ impl Model {
     }
 
     /// A dead letter did not arrive.
-    pub fn refuse(&mut self, seq: Seq, reason: DeadReason) {
+    pub fn refuse(&mut self, seq: Seq) {
         if !self.settings.dead_letter {
             self.msgs.remove(&seq);
             return;
@@ -235,10 +242,7 @@ impl Model {
         let message = self.msgs.get_mut(&seq).expect("there");
         message.place = Place::Refused;
         message.is_stuck = true;
-        // Only the mark identifies the message as a dead letter after a restart.
-        if message.journaled && matches!(reason, DeadReason::Rejected | DeadReason::DeliveryLimit) {
-            message.returns = mark(reason);
-        }
+        message.is_filed = true;
     }
 
     /// Requeues messages.
@@ -302,10 +306,10 @@ impl Model {
             Some((*seq, *reason?))
         });
         for (seq, reason) in known.collect::<Vec<_>>() {
-            self.discard(seq, reason);
-        }
-        if !self.settings.dead_letter {
-            self.msgs.retain(|_, m| m.place != Place::Refused);
+            let message = self.msgs.get_mut(&seq).expect("there");
+            message.place = Place::Limbo;
+            message.is_filed = true;
+            self.dead.push((seq, reason));
         }
         let mut left: BTreeMap<Seq, &Seen> = seen.iter().map(|s| (s.seq, s)).collect();
         let mut given: Vec<Seq> = Vec::new();
@@ -347,17 +351,25 @@ impl Model {
         Ok(())
     }
 
+    pub fn note_delivery(&mut self, seq: Seq) {
+        if self.msgs.range(..seq).any(|(_, m)| m.place == Place::Ready) {
+            self.overtakers.insert(seq);
+        } else {
+            self.delivered_end = self.delivered_end.max(seq + 1);
+        }
+    }
+
     fn hand_over(&mut self, s: &Seen) -> Result<(), String> {
         if self.is_over_limit(s.seq) {
             return Err(format!("{s:?} is over the delivery limit"));
         }
+        self.note_delivery(s.seq);
         let m = self.msgs.get_mut(&s.seq).expect("in order");
         let counts = self.settings.count_deliveries && m.returns > 0;
         let expected = (m.id, m.redelivered, counts.then_some(m.returns));
         if (s.id, s.redelivered, s.delivery_count) != expected {
             return Err(format!("{s:?} should be {expected:?}"));
         }
-        self.delivered_end = self.delivered_end.max(s.seq + 1);
         let taker = self.takers.get_mut(&s.key).ok_or("an unknown consumer")?;
         if !taker.attached {
             return Err(format!("consumer {} is cancelled", s.key));
@@ -386,15 +398,19 @@ impl Model {
         let is_limited = self.settings.delivery_limit.is_some();
         for (seq, m) in &mut self.msgs {
             m.returns += u32::from(is_limited && matches!(m.place, Place::Held(..)));
-            m.place = Place::Ready;
-            m.is_stuck = false;
-            m.redelivered = !clean || *seq < self.delivered_end;
+            m.place = if m.is_stuck {
+                Place::Refused
+            } else {
+                Place::Ready
+            };
+            m.redelivered = !clean || *seq < self.delivered_end || self.overtakers.contains(seq);
         }
         self.last_seq = if self.settings.durable {
             self.journaled_seq
         } else {
             0
         };
+        self.overtakers.retain(|seq| self.msgs.contains_key(seq));
         if !clean {
             self.delivered_end = self.last_seq + 1;
         }

@@ -84,15 +84,15 @@ fn transient_queue_leaves_a_kept_message_in_its_source() {
 }
 
 #[test]
-fn unmarked_dead_letters_are_passed_on_up_to_the_bound() {
+fn any_number_of_letters_is_passed_on_while_the_target_is_unavailable() {
     let mut sender = Sender::new([], passing_on(0));
     let store = Arc::get_mut(&mut sender.node.store).unwrap();
     store.under_way = Arc::new(UnderWay::new(1, 1 << 20, 1 << 20));
     sender.node.create(Q, passing_on(0));
     for _ in 0..40 {
-        assert!(offer(&mut sender, None));
+        assert!(!offer(&mut sender, Some(HandOn::AtLeastOnce)));
     }
-    assert_eq!(sender.node.machine.queue(Q).unwrap().dead_letters(), 32);
+    assert_eq!(sender.node.machine.queue(Q).unwrap().dead_letters(), 40);
 }
 
 #[test]

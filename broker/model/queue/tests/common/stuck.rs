@@ -1,6 +1,6 @@
 //! Dead letters that meet an obstacle, and the pause before a planned change of leader.
 
-use leveret_queue::TargetFilter;
+use leveret_queue::{Progress, TargetFilter};
 
 use super::*;
 
@@ -9,6 +9,7 @@ const FULL: Obstacle = Obstacle::Refused(7);
 fn overflowing(count: u64) -> Sender {
     let settings = Settings {
         max_length: Some(0),
+        says_at_least_once: true,
         ..dead_lettering()
     };
     let mut sender = Sender::new([Q], settings);
@@ -16,11 +17,11 @@ fn overflowing(count: u64) -> Sender {
     sender
 }
 
-fn stick(sender: &mut Sender, obstacles: Vec<Obstacle>, lacking: TargetFilter) {
+fn stick(sender: &mut Sender, obstacles: Vec<Obstacle>, progress: Progress) {
     let seq = sender.under_way.pop_front().expect("a letter").seq;
     let (_, effects) = sender
         .node
-        .call(|m, now, s, e| m.dead_stuck((Q, seq), (Vec::new(), lacking), obstacles, now, s, e));
+        .call(|m, now, s, e| m.dead_stuck((Q, seq), progress, obstacles, now, s, e));
     sender.take(effects);
 }
 
@@ -29,7 +30,7 @@ fn route(sender: &mut Sender, obstacle: impl Fn(u64) -> Option<Obstacle>) -> usi
     let count = sender.under_way.len();
     for _ in 0..count {
         match obstacle(id_of(&sender.under_way[0].message)) {
-            Some(obstacle) => stick(sender, vec![obstacle], TargetFilter::default()),
+            Some(obstacle) => stick(sender, vec![obstacle], Progress::default()),
             None => sender.arrive(),
         }
     }
@@ -114,6 +115,7 @@ fn length_limit_drops_the_oldest_stuck_letters_and_no_ready_message() {
     let mut sender = limited(3, Overflow::DropHead);
     sender.publish(Q, 0..10, 8);
     route(&mut sender, |_| Some(Obstacle::Unroutable));
+    sender.tick(0);
     assert_eq!((sender.ready(Q), stuck(&sender)), (3, 3));
     change_routes(&mut sender);
     route_for(&mut sender, 100, |_| None);
@@ -121,7 +123,7 @@ fn length_limit_drops_the_oldest_stuck_letters_and_no_ready_message() {
 }
 
 #[test]
-fn length_limit_drops_overflowed_letters_before_rejected_ones() {
+fn length_limit_counts_and_drops_only_overflowed_letters() {
     let mut sender = limited(3, Overflow::DropHead);
     sender.publish(Q, 0..2, 8);
     let link = FakeLink::new(usize::MAX >> 8);
@@ -134,7 +136,7 @@ fn length_limit_drops_overflowed_letters_before_rejected_ones() {
     sender.publish(Q, 2..10, 8);
     route(&mut sender, |_| Some(FULL));
     route_for(&mut sender, 100, |_| None);
-    assert_eq!(sender.arrived, [(Q, 0), (Q, 1), (Q, 6)]);
+    assert_eq!(sender.arrived, [ids(Q, 0..2), ids(Q, 4..7)].concat());
 }
 
 #[test]
@@ -142,68 +144,137 @@ fn length_limit_drops_no_letter_that_waits_for_an_unavailable_target() {
     let mut sender = limited(3, Overflow::DropHead);
     sender.publish(Q, 0..10, 8);
     route(&mut sender, |_| Some(Obstacle::Unavailable(1)));
+    sender.tick(0);
     assert_eq!(stuck(&sender), 7);
 }
 
 #[test]
-fn only_expired_letters_give_way_and_the_oldest_first() {
+fn length_limit_drops_no_letter_of_a_queue_that_says_at_least_once() {
+    let mut sender = limited(3, Overflow::DropHead);
     let settings = Settings {
-        message_ttl_ms: Some(5),
-        sure_dead_letters: true,
-        ..dead_lettering()
+        says_at_least_once: true,
+        ..sender.node.queues[&Q]
     };
-    let mut sender = Sender::new([Q], settings);
-    sender.publish(Q, 0..2, 8);
-    let link = FakeLink::new(usize::MAX >> 8);
-    let slot = sender.attach(&link);
-    sender.reject_all(slot, 2);
-    let (_, effects) = sender
-        .node
-        .call(|m, now, s, e| m.release(Q, slot, now, s, e));
-    sender.take(effects);
-    sender.publish(Q, 2..10, 8);
+    sender.update(Q, settings);
+    sender.publish(Q, 0..10, 8);
     route_for(&mut sender, 100, |_| Some(Obstacle::Unroutable));
-    let queue = sender.node.machine.queue(Q).expect("there");
-    let keep_bytes = queue.expendable_bytes() / 4;
-    let (dropped, effects) = sender
-        .node
-        .call(|m, now, s, e| m.give_way(Q, keep_bytes, now, s, e));
-    sender.take(effects);
-    assert_eq!(dropped, 6);
-    change_routes(&mut sender);
-    route_for(&mut sender, 100, |_| None);
-    assert_eq!(sender.arrived, [ids(Q, 0..2), ids(Q, 8..10)].concat());
+    assert_eq!((sender.ready(Q), stuck(&sender)), (3, 7));
 }
 
 #[test]
-fn letters_do_not_give_way_while_they_move_on() {
+fn stuck_letters_do_not_fill_a_queue_that_does_not_say_at_least_once() {
+    for overflow in [Overflow::RejectPublish, Overflow::RejectPublishDlx] {
+        let mut sender = limited(3, overflow);
+        let link = FakeLink::new(usize::MAX >> 8);
+        let slot = sender.attach(&link);
+        sender.publish(Q, 0..10, 8);
+        sender.reject_all(slot, 10);
+        route_for(&mut sender, 100, |_| Some(Obstacle::Unroutable));
+        let length = sender.node.machine.queue(Q).expect("there").length();
+        assert_eq!((length, stuck(&sender)), ((0, 0), 10));
+    }
+}
+
+/// A queue with 4,000 stuck letters, of which every fourth is refused, and 10 ready messages.
+fn expired(logs_only_marks: bool) -> Sender {
     let settings = Settings {
         message_ttl_ms: Some(5),
         sure_dead_letters: true,
+        logs_only_marks,
         ..dead_lettering()
     };
-    let give_way = |sender: &mut Sender| {
-        let (dropped, effects) = sender.node.call(|m, now, s, e| m.give_way(Q, 0, now, s, e));
-        sender.take(effects);
-        dropped
+    let mut sender = Sender::new([Q], settings);
+    sender.publish(Q, 0..4000, 8);
+    let obstacle = |id| {
+        Some(if id % 4 == 0 {
+            FULL
+        } else {
+            Obstacle::Unroutable
+        })
     };
-    for obstacle in [Obstacle::Unroutable, FULL] {
-        let mut sender = Sender::new([Q], settings);
-        sender.publish(Q, 0..3000, 8);
-        route_for(&mut sender, 100, |_| Some(obstacle));
-        change_routes(&mut sender);
-        while sender.arrived.len() < 2000 {
-            sender.tick(RETRY_MS);
-            route(&mut sender, |id| (id >= 2500).then_some(obstacle));
-            if sender.arrived.len() < 2500 {
-                assert_eq!(give_way(&mut sender), 0, "{obstacle:?}");
-            }
+    route_for(&mut sender, 30, obstacle);
+    sender.publish(Q, 4000..4010, 16);
+    sender
+}
+
+#[test]
+fn purge_after_a_restart_keeps_the_stuck_letters() {
+    for (logs_only_marks, use_checkpoint) in
+        [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let mut sender = expired(logs_only_marks);
+        if use_checkpoint {
+            sender.node.take_checkpoint();
         }
-        // The rest meets the obstacle again.
-        route_for(&mut sender, 100, |id| (id >= 2500).then_some(obstacle));
-        assert_eq!(sender.arrived, ids(Q, 0..2500));
-        assert_eq!(give_way(&mut sender), 500, "{obstacle:?}");
+        let effects = sender.node.crash(use_checkpoint, false);
+        sender.take(effects);
+        let depth = sender.node.machine.queue(Q).expect("there").depth();
+        assert_eq!((depth.ready, depth.ready_bytes), (10, 160));
+        let (purged, effects) = sender.node.call(|m, now, s, e| m.purge(Q, now, s, e));
+        sender.take(effects);
+        assert_eq!(purged, 10);
+        sender.under_way.clear();
+        let effects = sender.node.crash(use_checkpoint, false);
+        sender.take(effects);
+        sender.settle_down();
+        sender.arrived.sort_unstable();
+        assert_eq!(sender.arrived, ids(Q, 0..4000));
+        assert_eq!(
+            sender.node.machine.queue(Q).expect("there").stored_bytes(),
+            0
+        );
     }
+}
+
+#[test]
+fn restart_knows_why_letters_are_stuck_and_probes_with_one_for_each_cause() {
+    let mut sender = expired(false);
+    let effects = sender.node.crash(false, false);
+    sender.take(effects);
+    let queue = sender.node.machine.queue(Q).expect("there");
+    let causes = Vec::from_iter(
+        queue
+            .stuck_letters()
+            .map(|stuck| (stuck.cause, stuck.messages)),
+    );
+    assert_eq!(causes, [(Obstacle::Unroutable, 3000), (FULL, 1000)]);
+    assert_eq!(sender.under_way.len(), 2);
+    let (reads, _) = queue.disk_messages();
+    assert!(reads < 10, "{reads}");
+}
+
+#[test]
+fn retry_that_fails_again_or_waits_for_the_broker_writes_nothing() {
+    for obstacle in [FULL, Obstacle::Node, Obstacle::Unavailable(1)] {
+        let mut sender = overflowing(100);
+        route(&mut sender, |_| Some(FULL));
+        let entries = sender.node.log.len();
+        assert!(route_for(&mut sender, 1000, |_| Some(obstacle)) > 0);
+        assert_eq!(sender.node.log.len(), entries, "{obstacle:?}");
+    }
+}
+
+#[test]
+fn waiting_letters_keep_the_order_in_which_they_were_rejected() {
+    let mut sender = Sender::new([Q], at_least_once());
+    sender.publish(Q, 0..6, 8);
+    let link = FakeLink::new(usize::MAX >> 8);
+    let slot = sender.attach(&link);
+    let order = [2, 0, 5, 3, 1, 4];
+    for id in order {
+        let range = [UnackedRange {
+            slot,
+            first: id + 1,
+            count: 1,
+        }];
+        let ((), effects) = sender
+            .node
+            .call(|m, now, s, e| m.reject(Q, &range, false, now, s, e));
+        sender.take(effects);
+    }
+    route_for(&mut sender, 100, |_| Some(Obstacle::Unavailable(1)));
+    sender.settle_down();
+    assert_eq!(sender.arrived, order.map(|id| (Q, id)));
 }
 
 /// Each letter is for one or both of two groups, which fail and return at arbitrary moments.
@@ -219,11 +290,7 @@ fn each_target_gets_its_letters_once_and_in_order() {
                 continue;
             };
             let id = id_of(&letter.message);
-            let (ahead, _) = sender
-                .node
-                .machine
-                .dead_letter_state(Q, letter.seq)
-                .expect("in flight");
+            let ahead = sender.node.machine.obstacles_ahead(Q, letter.seq);
             let mut obstacles = Vec::new();
             for group in groups_of(id) {
                 let (obstacle, got) = (
@@ -239,7 +306,7 @@ fn each_target_gets_its_letters_once_and_in_order() {
             }
             match obstacles.is_empty() {
                 true => sender.arrive(),
-                false => stick(&mut sender, obstacles, TargetFilter::default()),
+                false => stick(&mut sender, obstacles, Progress::default()),
             }
         }
         assert_eq!(sender.arrived.len(), 120, "period {period}");
@@ -257,15 +324,34 @@ fn restart_remembers_which_targets_lack_a_letter() {
     assert!(lacking.matches("full") && !lacking.matches("free"));
     // Stored marks depend on the hash.
     assert_eq!(format!("{lacking:?}"), "TargetFilter(77888)");
+    let exact = Progress {
+        done: vec![3, 4],
+        lacking,
+        ..Progress::default()
+    };
+    let marked = Progress {
+        lacking,
+        has_unnamed: true,
+        ..Progress::default()
+    };
     for use_checkpoint in [false, true] {
-        let mut sender = overflowing(1);
-        stick(&mut sender, vec![FULL], lacking);
-        sender.node.take_checkpoint();
-        sender.node.crash(use_checkpoint, false);
-        assert_eq!(
-            sender.node.machine.dead_letter_state(Q, 1),
-            Some((Vec::new(), lacking))
-        );
+        for (logs_only_marks, expected) in [(false, &exact), (true, &marked)] {
+            let settings = Settings {
+                max_length: Some(0),
+                says_at_least_once: true,
+                logs_only_marks,
+                ..dead_lettering()
+            };
+            let mut sender = Sender::new([Q], settings);
+            sender.publish(Q, 0..1, 8);
+            stick(&mut sender, vec![FULL], exact.clone());
+            sender.node.take_checkpoint();
+            let letters = sender.node.crash(use_checkpoint, false).dead;
+            assert_eq!(
+                Vec::from_iter(letters.iter().map(|letter| &letter.progress)),
+                [expected]
+            );
+        }
     }
 }
 

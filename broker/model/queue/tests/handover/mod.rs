@@ -7,7 +7,7 @@ mod stored_sizes;
 mod streams;
 
 use leveret_queue::dispatch::{Rate, Rules};
-use leveret_queue::{EntryBuilder, Obstacle, Overflow, Retry, Settings, Settle, TargetFilter};
+use leveret_queue::{EntryBuilder, Obstacle, Overflow, Progress, Retry, Settings, Settle};
 
 use self::broker::{Broker, Kind, Q};
 use crate::common::rng::{Rng, seeds};
@@ -307,12 +307,22 @@ fn planned_handover_flags_a_stuck_letter_only_if_a_target_may_have_it() {
         ..durable()
     };
     let planned = [Kind::Restart, Kind::NewLeader, Kind::Move];
-    for (kind, done) in planned
+    for (kind, logs_only_marks) in planned
         .into_iter()
-        .flat_map(|kind| [(kind, vec![]), (kind, vec![2])])
+        .flat_map(|kind| [(kind, false), (kind, true)])
     {
+        let settings = Settings {
+            logs_only_marks,
+            ..settings
+        };
         let mut broker = Broker::new(kind, settings, Rules::default());
-        let expected = format!("letter 1: Rejected, {}", !done.is_empty());
+        // A mark names the targets only by a filter, which can match one that has the letter.
+        let expected = format!("letter 1: Rejected, {logs_only_marks}");
+        let mut progress = Progress {
+            done: vec![2],
+            ..Progress::default()
+        };
+        progress.lacking.add("full");
         broker.consume(0, 1);
         broker.publish(0, 0, None);
         broker.run(0);
@@ -320,7 +330,7 @@ fn planned_handover_flags_a_stuck_letter_only_if_a_target_may_have_it() {
         assert_eq!(std::mem::take(&mut broker.effects.dead).len(), 1);
         broker.machine.dead_stuck(
             (Q, 1),
-            (done, TargetFilter::default()),
+            progress,
             vec![Obstacle::Refused(3)],
             broker.now_ms,
             &broker.store,

@@ -117,6 +117,7 @@ pub fn policy(base: Settings, bits: u8) -> Settings {
         ][usize::from(bits >> 5 & 3)],
         dead_letter,
         sure_dead_letters: dead_letter && bits >> 5 & 3 == 2,
+        says_at_least_once: dead_letter && bits >> 5 & 3 == 2,
         ..base
     }
 }

@@ -293,6 +293,7 @@ impl World {
                     *seq,
                     Msg {
                         is_stuck: false,
+                        is_filed: false,
                         id,
                         size: u32::from(m.size),
                         level: m.priority.min(s.max_priority),
@@ -386,13 +387,13 @@ impl World {
             return Err(format!("got {got:?}, expected number {first:?}"));
         }
         if let (Some(got), Some(seq)) = (&got, first) {
+            model.note_delivery(seq);
             let m = model.msgs.get_mut(&seq).expect("there");
             let counts = model.settings.count_deliveries && m.returns > 0;
             let expected = (m.id, m.redelivered, counts.then_some(m.returns));
             if (id_of(&got.message), got.redelivered, got.delivery_count) != expected {
                 return Err(format!("{got:?} should be {expected:?}"));
             }
-            model.delivered_end = model.delivered_end.max(seq + 1);
             match key.filter(|_| ack) {
                 Some(key) => {
                     m.place = Place::Held(key, got.number);
@@ -655,8 +656,8 @@ impl World {
                     return Ok(());
                 }
                 let at = usize::from(at) % self.limbo.len();
-                let (id, seq, reason) = self.limbo.swap_remove(at);
-                self.model(id).refuse(seq, reason);
+                let (id, seq, _) = self.limbo.swap_remove(at);
+                self.model(id).refuse(seq);
                 let down = vec![leveret_queue::Obstacle::Unavailable(7)];
                 let (_, effects) = self.node.call(|m, now, s, e| {
                     m.dead_stuck((id, seq), Default::default(), down, now, s, e)

@@ -1,8 +1,9 @@
 //! Derives the settings of a queue's state machine from its metadata.
 
+use leveret_bytes::DataFeature;
 use leveret_cluster::version::Version;
 use leveret_queue::{Overflow, Settings};
-use leveret_topology::{QueueInfo, QueueType, QuorumRules, RestoreHold};
+use leveret_topology::{DeadLetterStrategy, QueueInfo, QueueType, QuorumRules, RestoreHold};
 
 /// Converts a queue's metadata into the settings of its state machine, on a node with this data
 /// version. Only a queue's leader acts on them, so the replicas need not change together.
@@ -29,7 +30,8 @@ pub(crate) fn settings(queue: &QueueInfo, version: Version) -> Settings {
         dead_letter: s.dead_letter_exchange.is_some(),
         sure_dead_letters: queue.keeps_dead_letters(version),
         keeps_exhausted: queue.keeps_exhausted(version),
-        separates_expired: !s.prefers_backpressure(),
+        says_at_least_once: s.dead_letter_strategy == Some(DeadLetterStrategy::AtLeastOnce),
+        logs_only_marks: !DataFeature::LetterLines.is_in(version),
         max_priority: s.max_priority.unwrap_or(0),
         // Limits from 2^31 on are reserved for `Settings::rabbitmq_4`.
         delivery_limit: s

@@ -6,23 +6,18 @@ use std::sync::Arc;
 use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::{
-    DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, QueueId,
-    Seq, Store, TargetFilter,
+    DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, Progress,
+    QueueId, Seq, Store, TargetFilter,
 };
 use leveret_replication::session::OUTCOME_UNKNOWN;
 use leveret_topology::{Budget, Overflow, Publication, QueueInfo, RestoreHold, Routing};
 
-use super::stuck::OVER_BUDGET;
 use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::route_entries::SeparateEntries;
 use crate::{Attributes, DuplicateChecks, Queues, enqueue_route, groups_of};
 
 /// The bytes that one attempt copies for targets that need an entry of their own.
 const COPIES_BYTES_MAX: usize = 32 << 20;
-
-/// Stands among the targets that have a message for those that cannot be named: an entry for
-/// several queues was refused and some of them may have taken it, or an entry's outcome is unknown.
-const UNKNOWN_TARGETS: QueueId = QueueId::MAX;
 
 pub(crate) struct Attempt {
     pub(super) source: Arc<QueueInfo>,
@@ -34,10 +29,8 @@ pub(crate) struct Attempt {
     may_be_repeat: bool,
     /// The obstacles at which older letters of the source wait, sorted.
     ahead: Vec<Obstacle>,
-    /// The targets that lack the message according to the log.
-    lacking: TargetFilter,
-    /// The targets that have the message. They are sorted until the entries are submitted.
-    done: Vec<QueueId>,
+    /// Its `done` is sorted until the entries are submitted.
+    progress: Progress,
     /// The targets that have not got it, and why.
     missed: Vec<QueueId>,
     obstacles: Vec<Obstacle>,
@@ -70,10 +63,7 @@ pub(super) enum OnRefusal {
 }
 
 /// The result of an attempt after which the message stays in its source.
-pub(super) struct Stuck {
-    attempt: Attempt,
-    lacking: TargetFilter,
-}
+pub(super) struct Stuck(Attempt);
 
 impl Stuck {
     /// Returns the message to its source queue, which retries it.
@@ -88,20 +78,19 @@ impl Stuck {
         let Attempt {
             source,
             seq,
-            done,
+            progress,
             obstacles,
             waits_for_bind,
             topology_version,
             ..
-        } = self.attempt;
+        } = self.0;
         let cause = obstacles.first().copied().filter(|_| !waits_for_bind);
         let is_unroutable = obstacles.contains(&Obstacle::Unroutable);
         let letter = (source.id.0, seq);
-        let targets = (done, self.lacking);
-        let dropped = machine.dead_stuck(letter, targets, obstacles, now_ms, store, effects);
+        let is_unswept = machine.dead_stuck(letter, progress, obstacles, now_ms, store, effects);
         if let Some(cause) = cause {
             let unroutable_in = is_unroutable.then_some(topology_version);
-            (groups.dead_letters.stuck).note(&source, cause, unroutable_in, dropped);
+            (groups.dead_letters.stuck).note(&source, cause, unroutable_in, is_unswept);
         }
     }
 }
@@ -136,24 +125,18 @@ fn hand_on(source: &QueueInfo, dead: &DeadLetter) -> HandOn {
 
 impl Attempt {
     pub(super) fn new(groups: &Queues, source: Arc<QueueInfo>, dead: &mut DeadLetter) -> Attempt {
-        let ask = |machine: &mut Machine| machine.dead_letter_state(dead.queue, dead.seq);
-        let state = groups
-            .group_handle(source.group)
-            .and_then(|group| group.with_machine(ask)?);
-        let (ahead, lacking) = state.unwrap_or_default();
-        let mut done = std::mem::take(&mut dead.done);
-        done.sort_unstable();
-        done.dedup();
+        let ask = |machine: &mut Machine| machine.obstacles_ahead(dead.queue, dead.seq);
+        let group = groups.group_handle(source.group);
+        let ahead = group.and_then(|group| group.with_machine(ask));
         Attempt {
             hand_on: hand_on(&source, dead),
             source,
             seq: dead.seq,
             reason: dead.reason,
             is_admitted: false,
-            may_be_repeat: dead.again || done.last() == Some(&UNKNOWN_TARGETS),
-            ahead,
-            lacking,
-            done,
+            may_be_repeat: dead.again || dead.progress.may_repeat,
+            ahead: ahead.unwrap_or_default(),
+            progress: std::mem::take(&mut dead.progress),
             missed: Vec::new(),
             obstacles: Vec::new(),
             entries: Vec::new(),
@@ -190,7 +173,7 @@ impl Attempt {
             let is_complete = groups.base.complete_routing(&mut routing, &mut budget);
             self.steps += budget.used();
             if !is_complete {
-                self.postpone(OVER_BUDGET, &[]);
+                self.postpone(Obstacle::OverBudget, &[]);
                 return (Vec::new(), None);
             }
             if !self.must_route_again(groups, &routing.queues) {
@@ -249,7 +232,8 @@ impl Attempt {
 
     /// Whether any target has the message, also from an earlier leader.
     pub fn has_reached_a_target(&self) -> bool {
-        !self.done.is_empty() || self.lacking != TargetFilter::default()
+        let progress = &self.progress;
+        !progress.done.is_empty() || progress.has_unnamed || progress.may_repeat
     }
 
     /// Whether the message waits if `queue` refuses it, and the queue may do so.
@@ -291,8 +275,9 @@ impl Attempt {
             .map(DuplicateChecks::for_dead_letter);
         let checks = of_dead_letter.as_ref().or(checks);
         route.retain(|queue| {
-            let is_done = self.done.binary_search(&queue.id.0).is_ok();
-            !is_done && self.lacking.matches(&queue.name)
+            let progress = &self.progress;
+            let is_done = progress.done.binary_search(&queue.id.0).is_ok();
+            !is_done && (!progress.has_unnamed || progress.lacking.matches(&queue.name))
         });
         if groups.is_replicated() {
             self.postpone_unavailable(groups, &mut route);
@@ -397,11 +382,11 @@ impl Attempt {
         match target.queues.first().filter(|_| waits) {
             Some(queue) => {
                 self.postpone(Obstacle::Refused(*queue), &target.queues);
-                if target.queues.len() > 1 || refused.contains(&OUTCOME_UNKNOWN) {
-                    self.done.push(UNKNOWN_TARGETS);
-                }
+                // A refusal does not say which queues of its entry have taken the message.
+                self.progress.may_repeat |=
+                    target.queues.len() > 1 || refused.contains(&OUTCOME_UNKNOWN);
             }
-            None => self.done.extend(&target.queues),
+            None => self.progress.done.extend(&target.queues),
         }
     }
 
@@ -426,9 +411,12 @@ impl Attempt {
                 lacking.add(&queue.name);
             }
         }
-        Some(Stuck {
-            attempt: self,
-            lacking,
-        })
+        // An attempt that ends before it knows its targets says nothing about them.
+        if lacking.is_set() {
+            self.progress.lacking = lacking;
+        }
+        self.progress.done.sort_unstable();
+        self.progress.done.dedup();
+        Some(Stuck(self))
     }
 }

@@ -134,10 +134,16 @@ impl InFlight {
             }
         }
         for (source, group) in sources.into_values() {
+            if let Some(own) = queues.group_handle(source.group) {
+                let now_ms = queues.base.now_ms();
+                own.change(now_ms, |machine, effects| {
+                    machine.mark_in_flight(source.id.0, now_ms, &**queues.base.bodies(), effects);
+                });
+            }
             queues
                 .dead_letters
                 .stuck
-                .note(&source, Obstacle::Unavailable(group), None, 0);
+                .note(&source, Obstacle::Unavailable(group), None, false);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Watches the queues whose dead letters or due messages are stuck: logs and reports them, and wakes
+//! Watches the queues of this node that have stuck dead letters: reports and logs them, and retries
 //! them when their routes change.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_host::Age;
-use leveret_queue::{Obstacle, QueueId, QueueRef};
+use leveret_queue::{Machine, Obstacle, QueueId, QueueRef};
 use leveret_stats::StuckReport;
 use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
@@ -25,10 +25,6 @@ const ROUND_PAUSE: Duration = Duration::from_millis(20);
 /// That pause is at least this long for each queue.
 const ROUND_PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
 
-/// The obstacle of letters whose routing takes too much work. It names no queue. As after a refusal,
-/// their source retries only one of them at a time.
-pub(super) const OVER_BUDGET: Obstacle = Obstacle::Refused(QueueId::MAX);
-
 /// The queues of this node that have met an obstacle, until they have no stuck letters.
 #[derive(Default)]
 pub(crate) struct StuckQueues {
@@ -45,15 +41,8 @@ struct Source {
     warn_at: Instant,
     /// The oldest version of the topology by which a letter is known to be unroutable.
     unroutable_in: Option<u64>,
-    /// The letters that it has dropped since the last error in the log.
-    dropped: Dropped,
-    error_at: Instant,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Dropped {
-    for_length: u64,
-    for_space: u64,
+    /// An earlier leader or process has found letters unroutable, by routes that are unknown here.
+    is_unswept: bool,
 }
 
 /// The lines that the node has logged in the current [`LOG_INTERVAL`].
@@ -78,74 +67,72 @@ fn info(groups: &Queues, id: QueueId) -> Option<std::sync::Arc<QueueInfo>> {
     topology.queue_by_id(leveret_topology::QueueId(id)).cloned()
 }
 
+/// The obstacle of most of a queue's stuck letters.
+fn main_cause(queue: &QueueRef<'_>) -> Option<Obstacle> {
+    Some(
+        queue
+            .stuck_letters()
+            .max_by_key(|stuck| stuck.messages)?
+            .cause,
+    )
+}
+
 impl Source {
-    /// Reads the queue's machine, if this node serves it.
-    fn read<R>(&self, groups: &Queues, id: QueueId, read: impl Fn(QueueRef<'_>) -> R) -> Option<R> {
-        let group = groups.group_handle(self.group)?;
-        group.with_machine(|machine| machine.queue(id).map(read))?
+    /// Whether letters in flight wait for a stalled group, so that their queue knows no obstacle.
+    fn is_stalled(&self) -> bool {
+        matches!(self.obstacle, Obstacle::Unavailable(_)) && self.met_at.age() < LOG_AFTER
     }
 
-    /// The number of the queue's letters, if any is stuck.
-    fn stuck_letters(&self, groups: &Queues, id: QueueId) -> u64 {
-        // The letters in flight to a stalled group have not come back to their source.
-        let is_stalled =
-            matches!(self.obstacle, Obstacle::Unavailable(_)) && self.met_at.age() < LOG_AFTER;
-        let count = |queue: QueueRef<'_>| {
-            let is_stuck = is_stalled || queue.stuck_dead_letters() > 0;
-            if is_stuck { queue.dead_letters() } else { 0 }
+    /// The number of the queue's letters and their main obstacle, if any is stuck.
+    fn stuck(&self, groups: &Queues, id: QueueId) -> Option<(u64, Obstacle)> {
+        let read = |machine: &mut Machine| {
+            let queue = machine.queue(id).filter(|queue| queue.dead_letters() > 0)?;
+            let cause = main_cause(&queue).or(self.is_stalled().then_some(self.obstacle))?;
+            Some((queue.dead_letters(), cause))
         };
-        self.read(groups, id, count).unwrap_or(0)
-    }
-
-    fn expendable_bytes(&self, groups: &Queues, queue: &QueueInfo) -> u64 {
-        let settings = &queue.settings;
-        let is_limited = settings.max_length.is_some() || settings.max_length_bytes.is_some();
-        if is_limited && settings.prefers_backpressure() {
-            return 0;
-        }
-        let bytes = self.read(groups, queue.id.0, |queue| queue.expendable_bytes());
-        bytes.unwrap_or(0)
-    }
-
-    fn next_work(&self) -> Instant {
-        if self.dropped == Dropped::default() {
-            self.warn_at
-        } else {
-            self.warn_at.min(self.error_at)
-        }
+        groups.group_handle(self.group)?.with_machine(read)?
     }
 }
 
 impl StuckQueues {
     /// The stuck dead letters and due messages of each queue that this node serves and that has any.
     pub(crate) fn reports(&self, groups: &Queues) -> BTreeMap<QueueId, StuckReport> {
-        let queues = self.queues.lock().clone();
-        let report = |(id, source): (QueueId, Source)| {
-            let queue = info(groups, id)?;
-            let messages = source.stuck_letters(groups, id);
-            let report = StuckReport {
-                messages,
-                cause: describe(groups, &queue, source.obstacle),
-                expendable_bytes: source.expendable_bytes(groups, &queue),
-            };
-            (messages > 0).then_some((id, report))
+        let mut found = BTreeMap::new();
+        for group in groups.group_handles() {
+            group.with_machine(|machine| {
+                for queue in machine.stuck_queues() {
+                    // A letter also meets this obstacle during a bind, which is no cause for a report.
+                    let cause = main_cause(&queue).filter(|cause| *cause != Obstacle::Node);
+                    found.extend(cause.map(|cause| (queue.id(), (queue.dead_letters(), cause))));
+                }
+            });
+        }
+        let sources = self.queues.lock().clone();
+        for (id, source) in sources {
+            if !found.contains_key(&id) {
+                found.extend(source.stuck(groups, id).map(|stuck| (id, stuck)));
+            }
+        }
+        let report = |(id, (messages, cause))| {
+            let cause = describe(groups, &*info(groups, id)?, cause);
+            Some((id, StuckReport { messages, cause }))
         };
-        queues.into_iter().filter_map(report).collect()
+        found.into_iter().filter_map(report).collect()
     }
 
     /// Records that a letter of `queue` has met an obstacle. `unroutable_in` is the version of the
-    /// topology that has no route for it. The queue has just dropped `dropped` others for its length
-    /// limit. It takes no other lock.
+    /// topology that has no route for it, and `is_unswept` the result of [`Machine::dead_stuck`]. It
+    /// takes no other lock.
     pub(super) fn note(
         &self,
         queue: &QueueInfo,
         obstacle: Obstacle,
         unroutable_in: Option<u64>,
-        dropped: u64,
+        is_unswept: bool,
     ) {
         let now = leveret_host::now();
         let mut queues = self.queues.lock();
-        let mut has_work = false;
+        let mut has_work = is_unswept;
         let source = queues.entry(queue.id.0).or_insert_with(|| {
             has_work = true;
             Source {
@@ -154,21 +141,19 @@ impl StuckQueues {
                 met_at: now,
                 warn_at: now + LOG_AFTER,
                 unroutable_in: None,
-                dropped: Dropped::default(),
-                error_at: now,
+                is_unswept,
             }
         });
         source.group = queue.group;
         source.obstacle = obstacle;
         source.met_at = now;
+        source.is_unswept |= is_unswept;
         if let Some(version) = unroutable_in
             && source.unroutable_in.is_none_or(|known| version < known)
         {
             source.unroutable_in = Some(version);
             has_work = true;
         }
-        has_work |= dropped > 0 && source.dropped == Dropped::default();
-        source.dropped.for_length += dropped;
         drop(queues);
         if has_work {
             self.wakeup.notify_one();
@@ -189,7 +174,7 @@ impl StuckQueues {
             let changed = groups.base.topology.changed.notified();
             let ids = Vec::from_iter(self.queues.lock().keys().copied());
             for (at, id) in ids.iter().enumerate() {
-                self.serve(groups, *id, &mut log).await;
+                self.serve(groups, *id, &mut log);
                 if at % 256 == 255 {
                     tokio::task::yield_now().await;
                 }
@@ -198,7 +183,12 @@ impl StuckQueues {
             if count > 0 {
                 tokio::time::sleep(ROUND_PAUSE.max(ROUND_PAUSE_PER_QUEUE * count)).await;
             }
-            let next = self.queues.lock().values().map(Source::next_work).min();
+            let next = self
+                .queues
+                .lock()
+                .values()
+                .map(|source| source.warn_at)
+                .min();
             let Some(next) = next else {
                 self.wakeup.notified().await;
                 continue;
@@ -213,78 +203,82 @@ impl StuckQueues {
         }
     }
 
-    async fn serve(&self, groups: &Queues, id: QueueId, log: &mut LogBudget) {
-        let Some(queue) = info(groups, id) else {
-            self.queues.lock().remove(&id);
-            return;
-        };
+    fn serve(&self, groups: &Queues, id: QueueId, log: &mut LogBudget) {
         let version = groups.base.topology.version();
         let taken = self.change(id, |source| {
             let before = *source;
+            source.is_unswept = false;
             source.unroutable_in = before.unroutable_in.map(|known| known.max(version));
             before
         });
-        let Some((source, group)) = taken.zip(groups.group_handle(queue.group)) else {
+        let queue = info(groups, id);
+        let group = queue
+            .as_ref()
+            .and_then(|queue| groups.group_handle(queue.group));
+        let (Some(source), Some(queue), Some(group)) = (taken, queue, group) else {
             self.queues.lock().remove(&id);
             return;
         };
-        let store = &**groups.base.bodies();
-        if let Some(known) = source.unroutable_in.filter(|known| *known < version)
-            && may_have_new_routes(groups, &queue, known, version)
+        let has_changed =
+            |known| known < version && may_have_new_routes(groups, &queue, known, version);
+        if (source.is_unswept || source.unroutable_in.is_some_and(has_changed))
+            && !lacks_all_routes(groups, &queue)
         {
             let now_ms = groups.base.now_ms();
             group.change(now_ms, |machine, effects| {
-                machine.routes_changed(id, now_ms, store, effects);
+                machine.routes_changed(id, now_ms, &**groups.base.bodies(), effects);
             });
         }
-        self.log(groups, &queue, log);
+        if leveret_host::now() >= source.warn_at {
+            let dropped = group.with_machine(|machine| machine.take_dropped_letters(id));
+            self.log(groups, &queue, source, dropped.unwrap_or(0), log);
+        }
     }
 
-    /// Logs what is due, and forgets a queue that has nothing stuck.
-    fn log(&self, groups: &Queues, queue: &QueueInfo, budget: &mut LogBudget) {
+    /// Logs a queue's stuck and `dropped` letters, and forgets a queue that has none.
+    fn log(
+        &self,
+        groups: &Queues,
+        queue: &QueueInfo,
+        source: Source,
+        dropped: u64,
+        budget: &mut LogBudget,
+    ) {
         let id = queue.id.0;
-        let now = leveret_host::now();
-        let Some(source) = self.change(id, |source| *source) else {
-            return;
-        };
-        let cause = || describe(groups, queue, source.obstacle);
-        if source.dropped != Dropped::default() && now >= source.error_at && budget.take() {
-            let dropped = self.change(id, |source| {
-                source.error_at = now + LOG_INTERVAL;
-                std::mem::take(&mut source.dropped)
-            });
-            let dropped = dropped.unwrap_or_default();
-            tracing::error!(
-                vhost = queue.vhost.as_str(),
-                queue = queue.name.as_str(),
-                over_length_limit = dropped.for_length,
-                for_space = dropped.for_space,
-                cause = cause().as_str(),
-                "dropped the oldest stuck dead letters of this queue, and they are lost. They \
-                 exceeded its length limit, or had expired or overflowed and were about to fill \
-                 the disk or the virtual host. Bind a queue for them, or make room in their target"
-            );
-        }
-        if now < source.warn_at {
-            return;
-        }
-        if source.stuck_letters(groups, id) == 0 {
+        let stuck = source.stuck(groups, id);
+        if stuck.is_none() && dropped == 0 {
             let mut queues = self.queues.lock();
             // A letter may have met an obstacle since the count.
-            let is_over = |latest: &Source| {
-                latest.met_at.age() >= LOG_AFTER / 2 && latest.dropped == Dropped::default()
-            };
+            let is_over = |latest: &Source| latest.met_at.age() >= LOG_AFTER / 2;
             if queues.get(&id).is_some_and(is_over) {
                 queues.remove(&id);
             }
             return;
         }
-        self.change(id, |source| source.warn_at = now + LOG_INTERVAL);
-        if budget.take() {
+        self.change(id, |source| {
+            source.warn_at = leveret_host::now() + LOG_INTERVAL
+        });
+        let cause = describe(
+            groups,
+            queue,
+            stuck.map_or(source.obstacle, |(_, cause)| cause),
+        );
+        if dropped > 0 && budget.take() {
+            tracing::error!(
+                vhost = queue.vhost.as_str(),
+                queue = queue.name.as_str(),
+                over_length_limit = dropped,
+                cause = cause.as_str(),
+                "dropped the oldest stuck dead letters of this queue, and they are lost. They had \
+                 overflowed, and a drop-head queue keeps only as many of those as its length limit. \
+                 Bind a queue for them, make room in their target, or set at-least-once"
+            );
+        }
+        if stuck.is_some() && budget.take() {
             tracing::warn!(
                 vhost = queue.vhost.as_str(),
                 queue = queue.name.as_str(),
-                cause = cause().as_str(),
+                cause = cause.as_str(),
                 "dead letters or due messages are stuck; they stay in this queue and are retried. \
                  Check the bindings and the target queues, or run `leveret ctl doctor`"
             );
@@ -292,11 +286,31 @@ impl StuckQueues {
     }
 }
 
+/// The exchange that routes the queue's letters.
+fn exchange_of(queue: &QueueInfo) -> Option<&str> {
+    (queue.delayed_exchange()).or(queue.settings.dead_letter_exchange.as_deref())
+}
+
+/// Whether no letter of the queue can have a route, so that a retry need not read them.
+fn lacks_all_routes(groups: &Queues, queue: &QueueInfo) -> bool {
+    let topology = groups.base.topology();
+    let Some((name, vhost)) = exchange_of(queue).zip(topology.vhost(&queue.vhost)) else {
+        return true;
+    };
+    if name.is_empty() {
+        let key = queue.settings.dead_letter_routing_key.as_ref();
+        let name = key.map(|key| String::from_utf8_lossy(key.as_bytes()));
+        return name.is_some_and(|name| topology.queue(&queue.vhost, &name).is_none());
+    }
+    let exchange = topology.exchange(&queue.vhost, name);
+    exchange.is_none_or(|exchange| exchange.alternate_exchange.is_none())
+        && vhost.binding_count(name) == 0
+}
+
 /// Whether the versions of the topology after `from` may have changed a route of the queue's letters.
 fn may_have_new_routes(groups: &Queues, queue: &QueueInfo, from: u64, to: u64) -> bool {
-    let settings = &queue.settings;
-    let exchange = (queue.delayed_exchange()).or(settings.dead_letter_exchange.as_deref());
-    let key = settings.dead_letter_routing_key.as_ref();
+    let exchange = exchange_of(queue);
+    let key = queue.settings.dead_letter_routing_key.as_ref();
     let is_on_route = |changed: &Changed| match changed {
         Changed::Exchange(name) => exchange == Some(name.as_str()),
         Changed::Queue(name) => {
@@ -325,7 +339,7 @@ fn describe(groups: &Queues, source: &QueueInfo, obstacle: Obstacle) -> String {
                 .to_owned()
         }
         Obstacle::Unroutable => "the queue has no dead-letter exchange".to_owned(),
-        OVER_BUDGET => "routing them takes too much work".to_owned(),
+        Obstacle::OverBudget => "routing them takes too much work".to_owned(),
         Obstacle::Refused(id) => match info(groups, id) {
             Some(target) => format!(
                 "queue '{}' refuses them",
@@ -334,6 +348,7 @@ fn describe(groups: &Queues, source: &QueueInfo, obstacle: Obstacle) -> String {
             None => "a queue refused them".to_owned(),
         },
         Obstacle::Unavailable(group) => format!("a target queue in group {group} is unavailable"),
+        Obstacle::Various => "many different queues refuse them or are unavailable".to_owned(),
         Obstacle::Node => "the node lacks disk space or current metadata".to_owned(),
     }
 }

@@ -218,7 +218,6 @@ mod tests {
                 leveret_stats::StuckReport {
                     messages: 2,
                     cause: "full".into(),
-                    expendable_bytes: 0,
                 },
             )]),
             r#"{"7":{"messages":2,"cause":"full"}}"#,

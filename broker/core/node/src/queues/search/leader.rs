@@ -240,7 +240,7 @@ impl Collector<'_> {
             seq: pick.seq,
             state: match state {
                 listing::State::Retrying => State::Retrying,
-                listing::State::Stuck => State::Stuck,
+                listing::State::Stuck { .. } => State::Stuck,
                 listing::State::Unacked => State::Unacked,
                 _ if self.is_delay_queue => State::Delayed,
                 _ => State::Ready,

@@ -59,6 +59,11 @@ impl EntryBuilder {
         self.open_settle = Some((at, slot, reason));
     }
 
+    /// Keeps the next settled message out of the last range.
+    pub(crate) fn end_range(&mut self) {
+        self.open_settle = None;
+    }
+
     /// Merges a range into the last one, if it follows that and the sums fit. The last range must
     /// have an overhead exactly if this one has.
     fn extend_last_range(&mut self, range: SettledRange, overhead: u64) -> Option<()> {

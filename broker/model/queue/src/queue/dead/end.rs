@@ -9,7 +9,7 @@
 //! Stuck letters may never arrive, and the queue would collect messages for ever. After
 //! [`OVERDUE_MS`] it is therefore *overdue*: the node takes its name and its bindings away.
 
-use super::TargetFilter;
+use super::mark;
 use crate::Overflow;
 use crate::queue::{Ctx, Queue};
 
@@ -26,7 +26,7 @@ const OVERDUE_MS: u64 = 30_000;
 pub(super) enum End {
     #[default]
     Open,
-    /// The queue is unused. It closes when the letters up to this place have arrived, and all
+    /// The queue is unused. It closes when the letters up to this attempt have arrived, and all
     /// others are on their first attempt.
     Waiting(u64),
     Closed,
@@ -78,17 +78,18 @@ impl Queue {
     /// See [`crate::Machine::is_overdue`].
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         let has_waited = self.dead.as_ref().is_some_and(|dead| {
-            let claims = &dead.claims;
             matches!(dead.end, End::Waiting(_))
                 && now_ms.saturating_sub(dead.ending_since_ms) >= OVERDUE_MS
-                && claims.backlog.length.messages + claims.expendable.length.messages > 0
+                && dead
+                    .stuck_letters()
+                    .any(|stuck| !stuck.cause.is_own_delay())
         });
         has_waited && self.is_unused() && self.settings.expires_ms != Some(0)
     }
 
     /// See [`crate::Machine::close`].
     pub fn close(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        let has_letters = self.dead.as_ref().is_some_and(|dead| dead.len() > 0) || self.has_marks();
+        let has_letters = self.letters().messages > 0 || self.has_marks();
         if !self.settings.dead_letter && !has_letters && !self.is_ending() {
             return true;
         }
@@ -109,18 +110,20 @@ impl Queue {
             End::Closed => 0,
             End::Final => return true,
         };
-        let has_backlog =
-            dead.letters.len() > dead.sent || dead.stuck.messages > 0 || dead.admitted > 0;
         let waits = has_due
-            || has_backlog
+            || !dead.lines.is_empty()
+            || dead.admitted > 0
             || !dead.marked.is_empty()
-            || dead.letters.values().any(|letter| letter.place <= awaited);
+            || dead
+                .in_flight
+                .values()
+                .any(|attempt| attempt.number <= awaited);
         dead.end = if waits {
             End::Waiting(awaited)
         } else {
             End::Closed
         };
-        let is_done = !waits && dead.letters.is_empty();
+        let is_done = !waits && dead.in_flight.is_empty();
         let poll_ms = match waits {
             true => ctx.now_ms.saturating_sub(dead.ending_since_ms) / 8,
             false => 0,
@@ -151,16 +154,16 @@ impl Queue {
         }
     }
 
-    /// Marks the letters in flight. The next leader would otherwise take a rejected one for a ready
-    /// message, and delete it with the queue.
-    fn mark_in_flight(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(mut dead) = self.dead.take() else {
-            return;
-        };
-        for letter in dead.letters.values_mut().filter(|it| it.attempt.is_some()) {
-            self.note(letter, TargetFilter::default(), ctx);
+    /// Marks the letters on their first attempt. The next leader would otherwise take them for ready
+    /// messages, and a purge or the queue's deletion would drop them.
+    pub fn mark_in_flight(&mut self, ctx: &mut Ctx<'_>) {
+        let attempts = self
+            .dead
+            .iter_mut()
+            .flat_map(|dead| dead.in_flight.values_mut());
+        for attempt in attempts.filter(|attempt| attempt.line.is_none()) {
+            mark::log(self.id, &mut attempt.hot, attempt.reason, ctx);
         }
-        self.dead = Some(dead);
     }
 
     /// Whether ready messages are to become dead letters now.

@@ -3,7 +3,6 @@
 //! A replicated queue commits a *horizon* before it sends the expired messages that are due up to
 //! that time. The next leader flags none that is due later, whatever its own clock shows.
 
-use super::marked;
 use crate::handover::records;
 use crate::machine::Effects;
 use crate::queue::{Ctx, Queue};
@@ -46,8 +45,14 @@ impl Queue {
     }
 
     /// Keeps the horizon ahead of an expired message, and returns whether that has to wait for it.
-    pub(super) fn awaits_horizon(&mut self, hot: &Hot, ctx: &mut Ctx<'_>) -> bool {
-        if !ctx.is_mirrored || !(self.has_horizon || self.logs_notes(ctx)) {
+    pub(super) fn awaits_horizon(
+        &mut self,
+        hot: &Hot,
+        reason: DeadReason,
+        ctx: &mut Ctx<'_>,
+    ) -> bool {
+        let is_covered = reason == DeadReason::Expired && ctx.is_mirrored;
+        if !is_covered || !(self.has_horizon || self.logs_notes(ctx)) {
             return false;
         }
         self.start_horizon(ctx.now_ms, ctx.store, ctx.effects);
@@ -72,8 +77,14 @@ impl Queue {
     }
 
     /// Whether an earlier leader, or this node before a restart, may already have sent a dead
-    /// letter.
-    pub(super) fn may_be_sent(&self, hot: &Hot, reason: DeadReason, ctx: &Ctx<'_>) -> bool {
+    /// letter. One that `is_inherited` was a letter then.
+    pub(super) fn may_be_sent(
+        &self,
+        hot: &Hot,
+        reason: DeadReason,
+        is_inherited: bool,
+        ctx: &Ctx<'_>,
+    ) -> bool {
         let doubt = self.inherited.doubt();
         let until_ms = doubt.began_ms.saturating_add(MARGIN_MS);
         // Doubt makes a deadline later, and the earlier leader may have had none.
@@ -83,7 +94,7 @@ impl Queue {
             && match reason {
                 // A reattached consumer does not report whether its messages were redelivered.
                 DeadReason::Rejected | DeadReason::DeliveryLimit => {
-                    hot.redelivered || self.inherited.contains(hot.seq)
+                    is_inherited || hot.redelivered || self.inherited.contains(hot.seq)
                 }
                 DeadReason::Expired
                     if doubt
@@ -101,7 +112,7 @@ impl Queue {
                     .deadline(hot, (ctx.store, self.id), &clock, now_ms)
                     .is_none_or(|at| at <= until_ms),
                 DeadReason::MaxLen => {
-                    self.waiting.over_since_ms(now_ms) <= until_ms || marked(hot.returns).is_some()
+                    is_inherited || self.waiting.over_since_ms(now_ms) <= until_ms
                 }
             }
     }

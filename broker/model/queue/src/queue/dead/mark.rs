@@ -1,5 +1,6 @@
-//! The mark that tells the next leader, or the restarted node, that a message is a dead letter. It
-//! takes the place of the message's delivery count in the log.
+//! The mark that tells the next leader, or the restarted node, that a message in no line is a dead
+//! letter. It takes the place of the message's delivery count in the log. A backup, and a log below
+//! version 11, have marks in place of lines.
 //!
 //! ```text
 //! bit 31      set
@@ -11,7 +12,10 @@ use std::hash::Hasher;
 
 use fnv::FnvHasher;
 
-use crate::DeadReason;
+use super::LetterState;
+use crate::queue::Ctx;
+use crate::ready::Hot;
+use crate::{DeadReason, QueueId};
 
 const MARK: u32 = 1 << 31;
 const REASON_BITS: u32 = 3;
@@ -21,7 +25,7 @@ const HASHES: usize = 5;
 
 /// A Bloom filter of the names of the targets that lack a dead letter which other targets have. A
 /// false positive repeats the message. The default matches every name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TargetFilter(u32);
 
 impl TargetFilter {
@@ -35,8 +39,17 @@ impl TargetFilter {
         self.0 == 0 || bits(name) & !self.0 == 0
     }
 
-    pub(super) fn is_set(self) -> bool {
+    /// Whether it has a name.
+    pub fn is_set(self) -> bool {
         self.0 != 0
+    }
+
+    pub(crate) fn bits(self) -> u32 {
+        self.0
+    }
+
+    pub(crate) fn from_bits(bits: u32) -> Option<TargetFilter> {
+        (bits >> FILTER_BITS == 0).then_some(TargetFilter(bits))
     }
 
     /// The filter in a delivery count.
@@ -62,12 +75,26 @@ pub(super) fn mark(reason: DeadReason, lacking: TargetFilter) -> u32 {
     MARK | lacking.0 << REASON_BITS | reason as u32
 }
 
+impl LetterState {
+    pub(crate) fn mark(&self) -> u32 {
+        mark(self.reason, self.progress.lacking)
+    }
+}
+
 /// The reason of a dead letter, if this delivery count is a mark.
 pub(crate) fn marked(returns: u32) -> Option<DeadReason> {
-    use DeadReason::{DeliveryLimit, Expired, MaxLen, Rejected};
-    let unfiltered = returns & (MARK | ((1 << REASON_BITS) - 1));
-    let mut reasons = [Rejected, Expired, MaxLen, DeliveryLimit].into_iter();
-    reasons.find(|reason| MARK | *reason as u32 == unfiltered)
+    let code = returns & ((1 << REASON_BITS) - 1);
+    DeadReason::from_code(code as u8).filter(|_| returns & MARK != 0)
+}
+
+/// Logs the mark of a letter that is in no line, unless it has one.
+pub(super) fn log(queue: QueueId, hot: &mut Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
+    if marked(hot.returns).is_none() && hot.location.is_journaled() {
+        hot.returns = mark(reason, TargetFilter::default());
+        ctx.effects
+            .journal
+            .returned(queue, &[(hot.seq, hot.returns)]);
+    }
 }
 
 #[cfg(test)]

@@ -4,39 +4,28 @@
 //! survives what the queue's messages survive, and waits for its targets like any dead letter. It is
 //! never ready, and does not count for the length limit.
 
+use super::TargetFilter;
 use super::mark::mark;
-use super::{TargetFilter, queue_max};
 use crate::queue::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{DeadReason, EntryBuilder, HandOn, Overflow, Store};
-
-/// A queue passes on no further messages of other queues while its pending dead letters are this
-/// many times its limit in flight.
-const BACKLOG_FACTOR: u64 = 32;
+use crate::{DeadReason, EntryBuilder, HandOn, Overflow};
 
 impl Queue {
     /// Whether a message that the queue refuses now becomes its dead letter.
     ///
     /// A message with a `hand_on` can wait in its source instead. If that source promises to keep
     /// it, only a durable queue takes over. The dead letters that a start recovers from an
-    /// overflowed entry have no `hand_on`. Publishers are held back by the memory alarm.
-    pub fn passes_on(&self, entry: &EntryBuilder, store: &dyn Store) -> bool {
-        let (hand_on, has_deaths) = (entry.hand_on(), entry.has_deaths());
-        let has_source = hand_on.is_some() || has_deaths;
+    /// overflowed entry have no `hand_on`.
+    pub fn passes_on(&self, entry: &EntryBuilder) -> bool {
+        let hand_on = entry.hand_on();
         let is_kept = matches!(hand_on, Some(HandOn::WhenRoom | HandOn::AtLeastOnce));
-        let letters = self.dead.as_ref().map_or(0, |it| it.len() + it.admitted);
         // The source of such an entry takes any refusal to mean that the message was passed on,
         // and settles it. A closed queue must therefore still pass it on.
-        let may_refuse = hand_on.is_some() || !has_deaths;
-        // Nothing drops a letter that is taken over, so its source keeps it under its own bounds.
-        // A wait for an unavailable target must not make the source drop letters.
-        let dead = self.dead.as_ref();
-        let is_jammed = dead.is_some_and(|dead| dead.claims.obstructed().exceeds(self.limit()));
+        let may_refuse = hand_on.is_some() || !entry.has_deaths();
         self.settings.overflow == Overflow::RejectPublishDlx
             && self.settings.dead_letter
-            && (self.settings.durable && !is_jammed || !is_kept)
+            && (self.settings.durable || !is_kept)
             && !(self.is_closed() && may_refuse)
-            && !(has_source && letters >= BACKLOG_FACTOR * queue_max(store).0 as u64)
     }
 
     /// The delivery count that marks a passed-on message in the log.
