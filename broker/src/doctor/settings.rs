@@ -25,7 +25,7 @@ pub(super) fn gather(node: &Node, connections: &[ConnectionReport], facts: &mut 
     for vhost in topology.vhosts() {
         used.insert(
             (Limited::VhostQueues, vhost.name()),
-            vhost.queue_count() as u64,
+            vhost.declared_queue_count() as u64,
         );
         let bytes = node.vhost_bytes().used(vhost.name());
         used.extend(bytes.map(|bytes| ((Limited::VhostBytes, vhost.name().as_str()), bytes)));

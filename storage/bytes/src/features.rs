@@ -155,6 +155,10 @@ features! {
         RabbitMqPolicyPatterns = 10,
         /// An ending queue follows the policies of its former name, and counts towards no limit.
         EndedQueuePolicies = 11,
+        /// A queue's leader decides on every delete, and lets dead letters on their way arrive.
+        ForwardingDeletes = 11,
+        /// The message tools select stuck messages by their cause, also in all queues at once.
+        StuckTools = 11,
         /// A queue's deletion with `if-empty` counts the messages of committed transactions.
         OrderedCommits = 11,
         /// The delay queue of every delayed exchange is durable.

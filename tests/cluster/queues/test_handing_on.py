@@ -85,8 +85,8 @@ def test_queues_end_after_their_dead_letters_have_arrived(cluster_of):
     until(lambda: names(other) == {"target"}, "the deletion of the sources")
 
 
-def test_limits_of_the_vhost_bound_its_ending_queues(node):
-    ctl(node, "set_vhost_limits", '{"max-queues": 2, "max-bytes": 4000}')
+def test_max_bytes_of_the_vhost_bounds_its_ending_queues(node):
+    ctl(node, "set_vhost_limits", '{"max-bytes": 4000}')
     for _ in range(4):
         owner = channel_of(node)
         owner.declare("inbox", exclusive=True, arguments=dead_letters_to("missing") | AT_LEAST_ONCE)
@@ -94,11 +94,6 @@ def test_limits_of_the_vhost_bound_its_ending_queues(node):
         owner.reject(owner.get("inbox", no_ack=False).delivery_tag, requeue=False)
         owner.wire.close()
         until(lambda: "inbox" not in names(node), "the end of the connection")
-    with pytest.raises(Refused, match=r"queue limit in vhost '/' \(2\) is reached"):
-        channel_of(node).declare("inbox", exclusive=True)
-    for kind in "x-delayed-message", "x-recent-history":
-        with pytest.raises(Refused, match="queue limit in vhost"):
-            channel_of(node).exchange("own", kind, arguments={"x-delayed-type": "fanout"})
     until(lambda: "a virtual host is above its limit max-bytes" in node.log(), "the block of the publishers")
     channel_of(node).delete(min(names(node)))
     channel_of(node).declare("missing")

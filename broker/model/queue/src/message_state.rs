@@ -58,6 +58,14 @@ impl MessageState {
         matches!(self.standing, Standing::DeadLetter { .. })
     }
 
+    /// For a dead letter: why it has left its queue, and [`crate::Message::deaths`].
+    pub fn death(&self) -> Option<(crate::DeadReason, u8)> {
+        match self.standing {
+            Standing::DeadLetter { mark, .. } => Some((marked(mark)?, self.deaths)),
+            Standing::Deliverable { .. } => None,
+        }
+    }
+
     /// Appends the state's 22 bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let MessageState {

@@ -6,7 +6,6 @@ use serde_json::{Map, Value};
 
 use crate::command::Command;
 use crate::ops::VHOST_LIMITS;
-use crate::ops::ending::is_ownerless;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 use crate::term;
@@ -168,12 +167,11 @@ impl Topology {
     /// Checks that `command` creates no queue in a vhost that has twice its `max-queues`, including
     /// the queues that have outlived their owners. That leaves room to replace each queue once.
     ///
-    /// Earlier releases lack this check, so the state machine makes it only from cluster version 9.
-    /// A standalone node makes it before it journals a command, and never in a replay.
+    /// Only the state machine of cluster versions 9 and 10 makes this check.
     ///
     /// # Errors
     /// 406 at the limit.
-    pub fn check_ending_queues(&self, command: &Command) -> Result<(), Refusal> {
+    pub(crate) fn check_ending_queues(&self, command: &Command) -> Result<(), Refusal> {
         let Some((vhost, queue)) = command.declared_queue() else {
             return Ok(());
         };
@@ -204,16 +202,7 @@ impl VHost {
 
     /// Whether one more queue may be declared.
     pub(crate) fn check_queue_limit(&self, queue: &str) -> Result<(), Refusal> {
-        // A queue whose connection has ended must not keep out the one that replaces it.
-        // `check_ending_queues` bounds those queues.
-        let declared = || {
-            self.queues
-                .iter()
-                .filter(|queue| !is_ownerless(&queue.name))
-                .count()
-        };
-        let limit = reached(self.limits().max_queues, self.queues.len() as u64);
-        match limit.and_then(|_| reached(self.limits().max_queues, declared() as u64)) {
+        match reached(self.limits().max_queues, self.declared_queue_count() as u64) {
             None => Ok(()),
             Some(limit) => Err(Refusal::precondition(self.queue_limit_text(queue, limit))),
         }
@@ -238,8 +227,8 @@ mod tests {
 
     /// A replay of the commands that an earlier release has accepted must give the same queues.
     #[test]
-    fn state_machine_bounds_ending_queues_from_version_9() {
-        for (version, expected) in [(8, 5), (9, 4)] {
+    fn state_machine_bounds_ending_queues_at_versions_9_and_10() {
+        for (version, expected) in [(8, 5), (9, 4), (10, 4), (11, 5)] {
             let mut state = State::new();
             state.apply(Command::SetClusterVersion(version));
             state.apply(Command::SetVhostLimits(SetVhostLimits {

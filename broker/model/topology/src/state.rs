@@ -73,6 +73,8 @@ pub struct VHost {
     pub(crate) parameters: BTreeMap<(Name, Name), Value>,
     pub(crate) exchanges: Exchanges,
     pub(crate) queues: Queues,
+    /// The names of the queues `amq.ending.*`.
+    pub(crate) ownerless: FxHashSet<Name>,
     /// The bindings that lead to a queue or exchange.
     pub(crate) incoming: FxHashMap<Destination, Incoming>,
     /// The most recently computed settings, kept for sharing. Consecutive queues are usually alike.
@@ -137,6 +139,7 @@ impl VHost {
             parameters: BTreeMap::new(),
             exchanges: Exchanges::default(),
             queues: Queues::default(),
+            ownerless: FxHashSet::default(),
             incoming: FxHashMap::default(),
             recent_settings: Arc::default(),
             dedup: Default::default(),
@@ -227,6 +230,9 @@ impl VHost {
 
     /// Adds a queue, which must not exist yet.
     pub(crate) fn insert_queue(&mut self, info: Arc<QueueInfo>, outcome: &mut Outcome) {
+        if crate::ops::ending::is_ownerless(&info.name) {
+            self.ownerless.insert(info.name.clone());
+        }
         self.queues.insert(info.name.clone(), info.clone());
         self.index_dedup(&info);
         outcome.queues_created.push(info);
@@ -247,6 +253,7 @@ impl VHost {
         };
         self.detach_incoming(Destination::Queue(info.name.clone()), emptied, outcome);
         self.queues.remove(name);
+        self.ownerless.remove(name);
         self.dedup.remove_queue(info.id);
         outcome.queues_deleted.push(info);
         outcome.changed = true;

@@ -127,7 +127,9 @@ fn predict(node: &Node, command: &Request) -> Result<Vec<QueueLoss>> {
             let deleted = queues::to_delete(node, command)?;
             if let Some(view) = node.queue_reports().view_everywhere(&deleted) {
                 let (if_empty, if_unused) = (command.flag("if-empty"), command.flag("if-unused"));
-                let messages = view.depth.ready + view.depth.unacked;
+                let stuck = node.queue_reports().stuck_reports_everywhere();
+                let stuck = stuck.get(&view.id).map_or(0, |report| report.messages);
+                let messages = view.depth.ready + view.depth.unacked + stuck;
                 check_delete(if_empty, if_unused, messages, view.depth.consumers)
                     .map_err(|refusal| failure(AdminError::QueueKept(refusal)))?;
             }

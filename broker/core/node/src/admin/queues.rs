@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leveret_bytes::ClusterFeature;
 use leveret_topology::{Command, DeleteQueue, QueueInfo, Refusal};
 
 use super::{Admin, AdminError};
@@ -28,7 +29,7 @@ pub fn check_delete(
 }
 
 impl Admin {
-    /// Deletes a queue durably, and returns the number of its ready messages.
+    /// Deletes a queue durably, and returns the number of its ready and its stuck messages.
     ///
     /// # Errors
     /// A condition does not hold, or the queue's leader does not answer.
@@ -43,9 +44,15 @@ impl Admin {
         let local = self.metadata.try_delete_if(queue, is_conditional, check);
         let (messages, record) = if let Some(deleted) = local {
             deleted.map_err(AdminError::QueueKept)?
-        } else if is_conditional {
+        } else {
             // The queue's leader checks the condition and deletes in one step, to avoid a race.
-            match self.queues.delete_and_wait(queue, if_empty, if_unused) {
+            let answer = if is_conditional || ClusterFeature::ForwardingDeletes.is_on(&self.base) {
+                self.queues.delete_and_wait(queue, if_empty, if_unused)
+            } else {
+                let counts = self.queues.counts_and_wait(queue);
+                counts.map(|(ready, consumers)| Answer::Counts(ready, consumers))
+            };
+            match answer {
                 Some(Answer::Purged(messages)) => {
                     // A leader that finds the queue deleted answers at once. If this node still
                     // has the queue, a no-op gives it an index after the delete to wait for.
@@ -56,22 +63,21 @@ impl Admin {
                     }
                     (messages, None)
                 }
-                Some(Answer::Counts(ready, consumers)) => {
+                Some(Answer::Counts(ready, consumers)) if is_conditional => {
                     check(ready, consumers).map_err(AdminError::QueueKept)?;
                     return Err(AdminError::DeleteFailed);
                 }
+                Some(Answer::Counts(messages, _)) => {
+                    let delete = Command::DeleteQueue(DeleteQueue {
+                        vhost: queue.vhost.clone(),
+                        name: queue.name.clone(),
+                        id: Some(queue.id),
+                        keeps_letters: false,
+                    });
+                    (messages, self.metadata.submit_and_wait(&delete)?.1)
+                }
                 _ => return Err(AdminError::NoLeader),
             }
-        } else {
-            let counts = self.queues.counts_and_wait(queue);
-            let (ready, _) = counts.ok_or(AdminError::NoLeader)?;
-            let delete = Command::DeleteQueue(DeleteQueue {
-                vhost: queue.vhost.clone(),
-                name: queue.name.clone(),
-                id: Some(queue.id),
-                keeps_letters: false,
-            });
-            (ready, self.metadata.submit_and_wait(&delete)?.1)
         };
         self.await_durable(record)?;
         Ok(messages)

@@ -100,6 +100,10 @@ impl MetadataLog {
             }
         }
         for change in &outcome.queues_changed {
+            if change.before.name != change.after.name {
+                // Clients know an ending queue only by its former name.
+                self.base.connections.queue_deleted(&change.before);
+            }
             let old = settings(&change.before, version);
             let new = settings(&change.after, version);
             if old == new && !self.base.bodies.dispatch().was_used() {

@@ -1,4 +1,5 @@
-//! Conditional deletes of local queues. The check and the delete share the topology's write lock.
+//! Deletes of local queues. The check of a condition and the delete share the topology's write
+//! lock.
 //!
 //! That lock does not stop a publish or a consumer that has already looked its queue up. The check
 //! therefore also marks the queue under its group's lock, and the queue refuses them from then on.
@@ -21,7 +22,7 @@ impl MetadataLog {
         &self,
         queue: &QueueInfo,
         is_conditional: bool,
-        check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
+        check: impl Fn(u64, u32) -> Result<(), Refusal>,
     ) -> Option<Result<(u64, Option<Location>), Refusal>> {
         self.mode
             .is_standalone()
@@ -32,32 +33,53 @@ impl MetadataLog {
         &self,
         queue: &QueueInfo,
         is_conditional: bool,
-        check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
+        check: impl Fn(u64, u32) -> Result<(), Refusal>,
     ) -> Result<(u64, Option<Location>), Refusal> {
         let id = queue.id.0;
-        let Some(((_, delete), group)) =
+        let Some(((_, mut delete), group)) =
             (self.queues.delete_command(id)).zip(self.queues.group(queue.group))
         else {
             return Ok((0, self.unsynced_change()));
         };
+        let (now_ms, mut follow_up) = (self.base.now_ms(), FollowUp::default());
+        let may_keep_letters = ClusterFeature::KeptMessages.is_on(&self.base);
         let mut messages = 0;
         let mut is_marked = false;
-        let submitted = self.submit_local_if(&Command::DeleteQueue(delete), |_| {
-            group.with_machine(|machine| {
-                let Some(state) = machine.queue(id) else {
-                    return Ok(());
-                };
-                let depth = state.depth();
-                check(state.messages_at_stake(), depth.consumers)?;
-                messages = depth.ready + state.retrying() + state.stuck_dead_letters();
-                is_marked = is_conditional;
-                machine.set_conditional_delete(id, is_conditional);
-                Ok(())
-            })
-        });
+        // The command is chosen before the lock is taken. If the check finds dead letters on their
+        // way, a second round keeps them.
+        let submitted = loop {
+            let mut has_letters = false;
+            let submitted = self.submit_local_if(&Command::DeleteQueue(delete.clone()), |_| {
+                let (checked, more) = group.with(|machine, store, effects| {
+                    let Some(state) = machine.queue(id) else {
+                        return Ok(());
+                    };
+                    check(state.messages_at_stake(), state.depth().consumers)?;
+                    messages = state.messages_to_delete();
+                    if delete.keeps_letters {
+                        messages = machine.delete_except_letters(id, now_ms, store, effects);
+                    } else if may_keep_letters
+                        && machine.has_letters_on_their_way(id, now_ms, store, effects)
+                    {
+                        has_letters = true;
+                        return Err(Refusal::precondition("the queue has dead letters"));
+                    }
+                    is_marked = is_conditional;
+                    machine.set_conditional_delete(id, is_conditional);
+                    Ok(())
+                });
+                follow_up.merge(more);
+                checked
+            });
+            if !has_letters {
+                break submitted;
+            }
+            delete.keeps_letters = true;
+        };
         if submitted.is_err() && is_marked {
             group.with_machine(|machine| machine.set_conditional_delete(id, false));
         }
+        self.queues.run_follow_up(follow_up, now_ms);
         Ok((messages, submitted?.1))
     }
 }

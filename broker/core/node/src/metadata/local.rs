@@ -56,7 +56,6 @@ impl MetadataLog {
         let index = metadata.next_index;
         let mut topology = self.base.topology.write();
         check(&topology)?;
-        topology.check_ending_queues(command)?;
         let durable = command.is_durable(&topology);
         let before = self.base.events.before(command, &topology);
         let (mut outcome, rest) =

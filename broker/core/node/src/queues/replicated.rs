@@ -213,7 +213,7 @@ impl Queues {
     }
 
     /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
-    /// client deleted it conditionally. The group defers requests for the queue meanwhile.
+    /// client has deleted it. The group defers requests for the queue meanwhile.
     pub(crate) fn delete_unused_replicated(self: &Arc<Self>, group: GroupId, id: u64) {
         let Some(GroupMember { cluster, member }) = self.replicated_group(group) else {
             return;
@@ -247,6 +247,9 @@ impl Queues {
             DeleteStep::AwaitCommit => return,
             DeleteStep::End if ClusterFeature::KeptMessages.is_on(&self.base) => {
                 delete.keeps_letters = true;
+            }
+            DeleteStep::EndOrDelete => {
+                delete.keeps_letters = ClusterFeature::KeptMessages.is_on(&self.base);
             }
             DeleteStep::End | DeleteStep::Keep => return self.finish_delete(replica, id),
         }

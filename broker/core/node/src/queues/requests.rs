@@ -1,4 +1,4 @@
-//! Requests on a whole queue: counts, purge and conditional delete.
+//! Requests on a whole queue: counts, purge and delete.
 //!
 //! A method ending in `_for` serves connections: it returns `None` if the answer comes later,
 //! through `reply`. One ending in `_and_wait` blocks, so runtime threads must not call it.
@@ -51,10 +51,11 @@ impl Queues {
         }
     }
 
-    /// Asks a replicated queue's leader to delete it if it is empty or unused.
+    /// Asks a replicated queue's leader to delete it.
     ///
-    /// The answer is `Purged` once the queue is deleted, or `Counts` if the condition does not
-    /// hold.
+    /// The answer is `Purged` once the queue is deleted, or `Counts` if a condition does not hold.
+    /// Without a condition, `Counts` says that no dead letter is on its way, and the caller proposes
+    /// the delete.
     pub(crate) fn delete_for(
         &self,
         queue: &QueueInfo,

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
 use leveret_topology::{
@@ -613,31 +614,36 @@ impl ClientSession {
         {
             return Ok(deleted?);
         }
-        if if_empty || if_unused {
+        let is_conditional = if_empty || if_unused;
+        let keeps_letters = ClusterFeature::ForwardingDeletes.is_on(&self.base)
+            && !self.asked.was_asked(Question::Counts);
+        let messages = if is_conditional || keeps_letters {
             // The queue's leader checks the conditions and deletes, so that no publish or consumer
-            // comes in between.
+            // comes in between. Only it knows whether dead letters are on their way.
             let decided = self.ask(Question::Delete, |parts, reply| {
                 parts
                     .queues
                     .delete_for(found.as_deref()?, if_empty, if_unused, reply)
             })?;
-            return match decided {
+            match decided {
                 Answer::Purged(messages) => {
                     // A leader that finds the queue deleted answers at once. If this node still
                     // has the queue, a no-op gives it an index after the delete to wait for.
                     let is_behind = self.asked.was_asked(Question::Proposal)
                         || self.base.topology().queue(&vhost, &queue).is_some();
-                    Ok((messages, self.propose_if(is_behind, Command::NoOp)?))
+                    return Ok((messages, self.propose_if(is_behind, Command::NoOp)?));
                 }
+                Answer::Counts(messages, _) if !is_conditional => messages,
                 Answer::Counts(messages, consumers) => {
                     check_conditions(messages, consumers)?;
                     let text = "the queue could not be deleted";
-                    Err(Fault::new(ReplyCode::InternalError, text))
+                    return Err(Fault::new(ReplyCode::InternalError, text));
                 }
-                other => Err(Fault::unexpected_answer(&other)),
-            };
-        }
-        let (messages, _) = self.counts_of(found.as_deref(), false)?;
+                other => return Err(Fault::unexpected_answer(&other)),
+            }
+        } else {
+            self.counts_of(found.as_deref(), false)?.0
+        };
         let (name, id) = (queue, found.map(|found| found.id));
         let (_, at) = self.propose_for_outcome(|| {
             Command::DeleteQueue(DeleteQueue {

@@ -186,7 +186,7 @@ impl ClientSession {
         let limit = self.parts.rules.restrictions().counts.queues;
         self.check_object_share(
             ("queues (cluster_queue_limit)", limit),
-            VHost::queue_count,
+            VHost::declared_queue_count,
             more,
         )
     }

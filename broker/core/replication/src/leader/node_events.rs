@@ -42,18 +42,7 @@ impl ReplicatedGroup {
         let state = &mut *guard;
         state.accounts.remove(id);
         if let Some(leading) = state.leading.as_mut() {
-            let queue = leading.machine.queue(id);
-            for key in queue.iter().flat_map(|queue| queue.consumer_handles()) {
-                for peer in leading.peers.values_mut() {
-                    if peer
-                        .consumers
-                        .get(&key)
-                        .is_some_and(|consumer| consumer.queue == id)
-                    {
-                        peer.consumers.remove(&key);
-                    }
-                }
-            }
+            leading.forget_consumers(id);
             let removed = leading.machine.remove(id, &*self.store);
             if removed.is_some() || state.replica.queue(id).is_some() {
                 // Collect first, so that the queue's earlier settles and publishes precede the

@@ -6,6 +6,10 @@
 //! nothing can come between the two. It first commits its decision to the group's log, so that a
 //! leader elected in the meantime blocks the queue too. From a client's delete on, the queue refuses
 //! publishes.
+//!
+//! A client's delete also gets here if the queue has dead letters on their way. The leader removes
+//! all else, commits that, and then requests that the queue becomes an ending queue. The log has no
+//! decision in this case: the client's node repeats the request to the next leader.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,7 +17,7 @@ use leveret_queue::QueueId;
 
 use super::ReplicatedGroup;
 use super::actions::Action;
-use super::state::LeaderState;
+use super::state::{AfterCommit, LeaderState};
 use crate::protocol::{FromLeader, SessionId, ToLeader};
 
 /// A client's request, as (session, request id).
@@ -41,6 +45,8 @@ pub enum DeleteStep {
     /// Propose that the queue [becomes an ending queue](leveret_queue::Machine::is_overdue), and
     /// then call [`ReplicatedGroup::delete_finished`].
     End,
+    /// As `End`, for a client's delete. A cluster version that cannot end the queue deletes it.
+    EndOrDelete,
     /// Keep the queue, and call [`ReplicatedGroup::delete_finished`].
     Keep,
 }
@@ -53,6 +59,8 @@ pub(super) struct PendingDelete {
     pub(super) waiting: Vec<(SessionId, ToLeader)>,
     /// The request to reply to, and the message count for the reply.
     reply_to: Option<(Requester, u64)>,
+    /// The delete is done when the queue has become an ending queue.
+    keeps_letters: bool,
 }
 
 impl PendingDelete {
@@ -107,9 +115,33 @@ impl RemovedQueues {
     }
 }
 
+impl LeaderState {
+    /// Whether the metadata has made a queue an ending queue, which an expiry of 0 marks.
+    fn has_ended(&self, id: QueueId) -> bool {
+        let queue = self.machine.queue(id);
+        queue.is_some_and(|queue| queue.settings().expires_ms == Some(0))
+    }
+
+    /// Forgets the sessions' consumers of a queue that is deleted.
+    pub(super) fn forget_consumers(&mut self, id: QueueId) {
+        let queue = self.machine.queue(id);
+        for key in queue.iter().flat_map(|queue| queue.consumer_handles()) {
+            for peer in self.peers.values_mut() {
+                if peer
+                    .consumers
+                    .get(&key)
+                    .is_some_and(|consumer| consumer.queue == id)
+                {
+                    peer.consumers.remove(&key);
+                }
+            }
+        }
+    }
+}
+
 impl ReplicatedGroup {
-    /// Handles a conditional `queue.delete`: writes the decision to the log, or replies with the
-    /// counts that prevent it.
+    /// Handles a `queue.delete`. The reply is `Removed` once the queue is deleted. It is `Counts` if
+    /// a condition does not hold, or if there is none and the requester may propose the delete.
     pub(super) fn delete_if(
         &self,
         leading: &mut LeaderState,
@@ -119,22 +151,36 @@ impl ReplicatedGroup {
         now_ms: u64,
     ) {
         let (session, request) = requester;
-        let Some(queue) = leading.machine.queue(id) else {
-            let messages = 0;
-            return self.send(leading, session, FromLeader::Removed { request, messages });
+        let is_conditional = if_empty || if_unused;
+        let counts = |ready, consumers| FromLeader::Counts {
+            request,
+            ready,
+            consumers,
         };
-        let messages = queue.depth().ready + queue.admitted();
+        let Some(queue) = leading.machine.queue(id) else {
+            let reply = if is_conditional {
+                let messages = 0;
+                FromLeader::Removed { request, messages }
+            } else {
+                counts(0, 0)
+            };
+            return self.send(leading, session, reply);
+        };
+        let messages = queue.messages_to_delete();
         let ready = queue.messages_at_stake();
         // Consumers on an unreachable node count until the node is marked down, although a new
         // leader does not know them.
         let consumers = (queue.depth().consumers).max(u32::from(leading.may_be_consumed(id)));
         if if_empty && ready > 0 || if_unused && consumers > 0 {
-            let reply = FromLeader::Counts {
-                request,
-                ready,
-                consumers,
-            };
-            return self.answer_read(leading, session, reply);
+            return self.answer_read(leading, session, counts(ready, consumers));
+        }
+        let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+        if machine.has_letters_on_their_way(id, now_ms, &*self.store, effects) {
+            machine.set_conditional_delete(id, is_conditional);
+            return self.delete_except_letters(leading, requester, id, now_ms);
+        }
+        if !is_conditional {
+            return self.answer_read(leading, session, counts(messages, consumers));
         }
         let pending = PendingDelete {
             reply_to: Some((requester, messages)),
@@ -142,6 +188,27 @@ impl ReplicatedGroup {
         };
         leading.pending_deletes.insert(id, pending);
         self.log_delete(leading, id, now_ms);
+    }
+
+    /// Begins the delete of a queue that has dead letters on their way.
+    fn delete_except_letters(
+        &self,
+        leading: &mut LeaderState,
+        requester: Requester,
+        id: QueueId,
+        now_ms: u64,
+    ) {
+        leading.forget_consumers(id);
+        let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+        let messages = machine.delete_except_letters(id, now_ms, &*self.store, effects);
+        let pending = PendingDelete {
+            cause: Cause::Accepted,
+            reply_to: Some((requester, messages)),
+            keeps_letters: true,
+            ..PendingDelete::default()
+        };
+        leading.pending_deletes.insert(id, pending);
+        self.when_committed(leading, requester.0, AfterCommit::Delete(id), now_ms);
     }
 
     /// Writes the decision to delete a queue to the group's log. It cannot be revoked.
@@ -205,16 +272,18 @@ impl ReplicatedGroup {
             Some(leading) => match leading
                 .pending_deletes
                 .get(&id)
-                .map(|pending| pending.cause)
+                .map(|pending| (pending.cause, pending.keeps_letters))
             {
-                Some(Cause::Committed) => DeleteStep::Propose,
-                Some(Cause::Accepted) => DeleteStep::AwaitCommit,
-                Some(Cause::Unused) | None if is_pinned => {
+                Some((Cause::Committed, true)) if leading.has_ended(id) => DeleteStep::Keep,
+                Some((Cause::Committed, true)) => DeleteStep::EndOrDelete,
+                Some((Cause::Committed, false)) => DeleteStep::Propose,
+                Some((Cause::Accepted, _)) => DeleteStep::AwaitCommit,
+                Some((Cause::Unused, _)) | None if is_pinned => {
                     let (machine, effects) = (&mut leading.machine, &mut leading.effects);
                     machine.postpone_end(id, now_ms, &*self.store, effects);
                     DeleteStep::Keep
                 }
-                Some(Cause::Unused) | None => self.end_if_unused(leading, id, now_ms),
+                Some((Cause::Unused, _)) | None => self.end_if_unused(leading, id, now_ms),
             },
         };
         self.unlock_and_flush(guard, now_ms);
@@ -232,13 +301,9 @@ impl ReplicatedGroup {
         if !is_unused || !machine.close(id, now_ms, &*self.store, effects) {
             return DeleteStep::Keep;
         }
-        // An expiry of 0 marks a queue that is ending in the metadata, so no client can declare it.
-        // It gets no decision in the log, because a declare of its exchange revives a delay queue.
-        if machine
-            .queue(id)
-            .and_then(|queue| queue.settings().expires_ms)
-            == Some(0)
-        {
+        // No client can declare an ending queue. It gets no decision in the log, because a declare of
+        // its exchange revives a delay queue.
+        if leading.has_ended(id) {
             return DeleteStep::Propose;
         }
         self.log_delete(leading, id, now_ms);
@@ -270,13 +335,10 @@ impl ReplicatedGroup {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         if let Some(leading) = state.leading.as_mut() {
-            let cause = leading
-                .pending_deletes
-                .get(&id)
-                .map(|pending| pending.cause);
-            if cause.is_some_and(|cause| cause != Cause::Unused)
-                && leading.machine.queue(id).is_some()
-            {
+            let is_owed = leading.pending_deletes.get(&id).is_some_and(|pending| {
+                pending.cause != Cause::Unused && !(pending.keeps_letters && leading.has_ended(id))
+            });
+            if is_owed && leading.machine.queue(id).is_some() {
                 return false;
             }
             leading.machine.reopen(id);

@@ -411,6 +411,7 @@ impl ReplicatedGroup {
         match step {
             AfterCommit::Send(reply) => self.send(leading, session, reply),
             AfterCommit::Answer(reply) => self.answer_read(leading, session, reply),
+            AfterCommit::Delete(queue) => self.request_delete(leading, queue),
             AfterCommit::Release(barrier) => drop(barrier),
             AfterCommit::Run(msg) => self.run_request(leading, session, msg, now_ms),
         }

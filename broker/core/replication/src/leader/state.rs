@@ -84,6 +84,8 @@ pub(super) enum AfterCommit {
     Answer(FromLeader),
     /// Run this request.
     Run(ToLeader),
+    /// Ask the host to delete this queue.
+    Delete(QueueId),
     /// Drop this reference, which another task watches.
     Release(Arc<()>),
 }

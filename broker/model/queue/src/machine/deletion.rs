@@ -1,4 +1,4 @@
-//! Decides on the messages that meet the deletion of their queue.
+//! Decides on the messages that meet the deletion of their queue, and on its dead letters.
 //!
 //! A publish is routed before it is admitted, so its queue can be deleted in between. After an
 //! unconditional deletion it is confirmed, as if it had come just before. A conditional delete has
@@ -7,9 +7,10 @@
 
 use std::collections::VecDeque;
 
-use super::{Machine, Outcome, QueueRef};
+use super::{Effects, Lead, Machine, Outcome, QueueRef};
 use crate::account::Reason;
-use crate::{EntryBuilder, QueueId};
+use crate::queue::Queue;
+use crate::{EntryBuilder, QueueId, Store};
 
 /// The latest queues that were deleted without a condition.
 #[derive(Debug, Default)]
@@ -26,6 +27,37 @@ impl Machine {
         if let Some(queue) = self.queues.get_mut(&id) {
             queue.has_conditional_delete = is_pending;
         }
+    }
+
+    /// Whether deleting the queue now would lose dead letters that are in flight, are due, or wait
+    /// only for an unavailable target.
+    pub fn has_letters_on_their_way(
+        &mut self,
+        id: QueueId,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> bool {
+        self.with(id, now_ms, store, effects, Queue::has_letters_on_their_way)
+            .unwrap_or(false)
+    }
+
+    /// Deletes all of a queue but the dead letters on their way, and cancels its consumers. The
+    /// caller then makes it an ending queue. Returns the number of the ready and the stuck messages
+    /// that it has removed.
+    pub fn delete_except_letters(
+        &mut self,
+        id: QueueId,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> u64 {
+        let is_replicated = self.lead != Lead::Local;
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.delete_consumers(is_replicated, ctx);
+            queue.keep_only_letters_on_their_way(ctx)
+        })
+        .unwrap_or(0)
     }
 
     /// Records that a queue was deleted without a condition, so that late publishes are confirmed.
@@ -62,6 +94,12 @@ impl Machine {
 }
 
 impl QueueRef<'_> {
+    /// The count that a delete reports: the ready messages, those that await their commit or a
+    /// retry, and the stuck ones.
+    pub fn messages_to_delete(&self) -> u64 {
+        self.depth().ready + self.admitted() + self.retrying() + self.0.obstructed_letters()
+    }
+
     /// The messages that a deletion would destroy, and that make `if-empty` fail. They include the
     /// unacked ones, those that await their commit, and dead letters that have not arrived.
     pub fn messages_at_stake(&self) -> u64 {

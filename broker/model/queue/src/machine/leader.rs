@@ -281,8 +281,10 @@ impl Machine {
         if self.lead == Lead::Armed {
             return 0;
         }
-        self.with(id, now_ms, store, effects, |queue, ctx| queue.purge(ctx))
-            .unwrap_or(0)
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.purge_as(crate::account::Reason::Purged, ctx)
+        })
+        .unwrap_or(0)
     }
 
     /// Puts a consumer under its channel's shared prefetch window, counting its unacked messages.

@@ -157,6 +157,32 @@ impl Queue {
         }
     }
 
+    /// Cancels and removes every consumer, and deletes the messages that they hold. A session of a
+    /// cluster also tracks passive and cancelled consumers, so it is told of them too.
+    pub fn delete_consumers(&mut self, is_replicated: bool, ctx: &mut Ctx<'_>) {
+        let slots = self.consumers.iter().map(|(index, consumer)| {
+            if is_replicated || !consumer.spec.passive && consumer.state != State::Holding {
+                consumer.spec.link.cancelled(consumer.spec.handle);
+            }
+            ConsumerSlot {
+                index,
+                generation: consumer.generation,
+            }
+        });
+        for slot in Vec::from_iter(slots) {
+            let mut held = Vec::new();
+            if let Some(consumer) = self.consumers.find(slot) {
+                consumer.take(0, u64::MAX, &mut held);
+            }
+            self.gave_up(slot, held.len() as u32, ctx);
+            self.detach(slot, ctx);
+            for hot in held {
+                self.uncount_unacked(&hot);
+                self.leave(&hot, crate::account::Reason::Deleted, ctx);
+            }
+        }
+    }
+
     /// Takes the deliveries that never reached a consumer's client, if the queue has a delivery
     /// limit that they would use up.
     fn take_unsent(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) -> Vec<Hot> {

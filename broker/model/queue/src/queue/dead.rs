@@ -7,6 +7,7 @@
 //! expired and block a delivery, wait in a line without an obstacle.
 
 mod backlog;
+mod delete;
 mod end;
 mod horizon;
 mod limits;

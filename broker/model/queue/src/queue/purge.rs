@@ -63,7 +63,7 @@ impl Queue {
     ///
     /// The log gets one range for all messages between two that stay, including the gaps that
     /// settled messages have left. Its size therefore does not depend on the backlog.
-    pub fn purge(&mut self, ctx: &mut Ctx<'_>) -> u64 {
+    pub fn purge_as(&mut self, reason: Reason, ctx: &mut Ctx<'_>) -> u64 {
         if let Err(error) = self.take_marked(ctx) {
             // The ready list has dead letters, which a purge keeps.
             ctx.effects.failure.get_or_insert(error);
@@ -83,7 +83,7 @@ impl Queue {
             let in_memory = hot.iter().map(|hot| hot.seq..hot.seq + 1);
             in_memory.chain(tails.iter().flat_map(RunSet::ranges))
         };
-        self.depart_all(hot.len() as u64 + on_disk, seqs(), Reason::Purged);
+        self.depart_all(hot.len() as u64 + on_disk, seqs(), reason);
         self.note_purged(&hot, &tails, ctx);
         if let Some(keys) = &mut self.keys {
             keys.release_purged(seqs());

@@ -128,9 +128,9 @@ impl VHost {
         outcome: &mut Outcome,
     ) {
         let queues = self
-            .queues
-            .candidates(affected)
+            .queue_candidates(affected)
             .into_iter()
+            .filter_map(|slot| self.queues.at(slot))
             .filter(|queue| {
                 queue.policy.as_ref() == Some(name)
                     && self.queue_rule(queue).as_ref() != self.dedup.queues.get(&queue.id)

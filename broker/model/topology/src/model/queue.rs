@@ -128,7 +128,7 @@ impl QueueInfo {
 
     pub(crate) fn declared(&self) -> Declared<'_> {
         Declared {
-            name: &self.name,
+            name: self.policy_name(),
             kind: self.kind,
             is_durable: self.durable,
             arguments: &self.arguments,

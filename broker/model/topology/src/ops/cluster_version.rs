@@ -32,6 +32,7 @@ impl Topology {
         for vhost in self.vhosts.values_mut() {
             if std::mem::replace(&mut vhost.version, version) < version {
                 vhost.follow_partial_policies(outcome);
+                vhost.thaw_ownerless_queues(outcome);
             }
         }
     }

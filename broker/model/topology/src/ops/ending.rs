@@ -6,7 +6,8 @@
 //! - An exclusive queue with a dead-letter exchange ends with its connection. It loses its bindings
 //!   and takes a reserved name, so that its own can be declared again.
 //! - Such a queue of a stored session ends with that session, in the same way. It stays durable.
-//! - So does an expired or auto-delete queue whose dead letters stay stuck.
+//! - So does an expired or auto-delete queue whose dead letters stay stuck, and a queue that is
+//!   deleted while dead letters are on their way.
 //! - The delay queue of an auto-delete exchange ends with the exchange's last binding, and any delay
 //!   queue with a delete of its exchange that has `if-unused`. Its deletion takes the exchange along,
 //!   unless a declare or a new binding has come first.
@@ -18,7 +19,9 @@ use leveret_protocol::FieldValue;
 
 use crate::model::{Arguments, DeadLetterStrategy, ExchangeInfo, Marks, OwnerId, QueueInfo};
 use crate::outcome::Outcome;
+use crate::pattern::Requirement;
 use crate::refusal::Refusal;
+use crate::registry::Slot;
 use crate::setting;
 use crate::state::{Topology, VHost};
 
@@ -26,6 +29,9 @@ use crate::state::{Topology, VHost};
 const PREFIX: &str = "amq.ending.";
 /// The argument that marks an ending queue. Its value is the queue's declared name.
 const ARGUMENT: &str = "x-ending";
+/// The argument of an ownerless queue that policies match by its declared name. Before cluster
+/// version 11 no policy matches such a queue.
+const FOLLOWS_POLICIES: &str = "x-ending-policies";
 
 /// Whether `name` is that of a queue whose connection or stored session has ended.
 pub(crate) fn is_ownerless(name: &str) -> bool {
@@ -45,9 +51,18 @@ impl QueueInfo {
         former.flatten().unwrap_or(&self.name)
     }
 
-    /// The arguments of the ownerless queue. They include the settings that decide on its dead
-    /// letters, because its policies do not match the new name.
-    fn ownerless_arguments(&self, version: u16) -> Arguments {
+    /// The name that policies match.
+    pub fn policy_name(&self) -> &str {
+        if is_ownerless(&self.name) && self.arguments.contains(FOLLOWS_POLICIES) {
+            self.declared_name()
+        } else {
+            &self.name
+        }
+    }
+
+    /// The arguments of the ownerless queue before cluster version 11. They include the settings
+    /// that decide on its dead letters, because no policy matches it.
+    fn frozen_arguments(&self, version: u16) -> Arguments {
         let (s, mut arguments) = (&self.settings, Arguments::new());
         arguments.insert(ARGUMENT, self.name.as_str());
         arguments.insert(setting::OVERFLOW.argument, s.overflow.as_str());
@@ -144,23 +159,100 @@ impl VHost {
         version: u16,
         outcome: &mut Outcome,
     ) {
-        let name = format!("{PREFIX}{}", queue.id.0);
+        let follows_policies = ClusterFeature::EndedQueuePolicies.is_in(self.version);
+        let mut name = format!("{PREFIX}{}", queue.id.0);
+        // A restore can bring an ending queue that had this id in another cluster.
+        while follows_policies && self.queues.get(&name).is_some() {
+            name.push('+');
+        }
         if self.queues.get(&name).is_some() {
             return;
         }
         outcome
             .queues_deleted
             .retain(|deleted| deleted.id != queue.id);
-        let ownerless = self.with_policies(&QueueInfo {
+        let arguments = if follows_policies {
+            let mut arguments = queue.arguments.without(ARGUMENT).without(FOLLOWS_POLICIES);
+            arguments.insert(ARGUMENT, queue.name.as_str());
+            arguments.insert(FOLLOWS_POLICIES, FieldValue::Bool(true));
+            arguments
+        } else {
+            queue.frozen_arguments(version)
+        };
+        let mut ownerless = self.with_policies(&QueueInfo {
             name: name.into(),
-            arguments: queue.ownerless_arguments(version),
+            arguments,
             marks: Marks {
                 is_paused: false,
                 ..queue.marks
             },
             ..QueueInfo::clone(&queue)
         });
+        ownerless.keep_priority(follows_policies.then(|| queue.settings.max_priority.unwrap_or(0)));
+        self.ownerless.insert(ownerless.name.clone());
         self.replace_queue(queue, ownerless, outcome);
+    }
+
+    /// Gives the ownerless queues of earlier versions the policies of their declared names. Each
+    /// loses the frozen arguments whose values those policies supply.
+    pub(crate) fn thaw_ownerless_queues(&mut self, outcome: &mut Outcome) {
+        if !ClusterFeature::EndedQueuePolicies.is_in(self.version) {
+            return;
+        }
+        let ownerless = self.ownerless.iter();
+        let frozen = ownerless.filter_map(|name| self.queues.get(name));
+        let frozen = frozen.filter(|queue| !queue.arguments.contains(FOLLOWS_POLICIES));
+        for before in Vec::from_iter(frozen.cloned()) {
+            let mut after = QueueInfo::clone(&before);
+            after
+                .arguments
+                .insert(FOLLOWS_POLICIES, FieldValue::Bool(true));
+            after = self.with_policies(&after);
+            for row in [
+                setting::DEAD_LETTER_EXCHANGE,
+                setting::DEAD_LETTER_ROUTING_KEY,
+                setting::DEAD_LETTER_STRATEGY,
+                setting::OVERFLOW,
+                setting::MESSAGE_TTL,
+                setting::MAX_LENGTH,
+                setting::MAX_LENGTH_BYTES,
+            ] {
+                let thawed = self.with_policies(&QueueInfo {
+                    arguments: after.arguments.without(row.argument),
+                    ..after.clone()
+                });
+                let has_same_effect = thawed.settings == after.settings
+                    || row.key == setting::DEAD_LETTER_STRATEGY.key
+                        && thawed.keeps_dead_letters(self.version)
+                            == after.keeps_dead_letters(self.version);
+                if has_same_effect {
+                    after = thawed;
+                }
+            }
+            after.keep_priority(Some(before.settings.max_priority.unwrap_or(0)));
+            self.replace_queue(before, after, outcome);
+        }
+    }
+
+    /// The slots of the queues that a policy with these requirements may match.
+    pub(crate) fn queue_candidates(&self, requirements: &[Requirement]) -> Vec<Slot> {
+        let mut slots = self.queues.candidate_slots(requirements);
+        if !self.ownerless.is_empty() {
+            // The index has only their reserved names.
+            slots.extend(
+                self.ownerless
+                    .iter()
+                    .filter_map(|name| self.queues.slot(name)),
+            );
+            slots.sort_unstable();
+            slots.dedup();
+        }
+        slots
+    }
+
+    /// The number of queues that count towards a limit on queues: all but the ownerless ones.
+    pub fn declared_queue_count(&self) -> usize {
+        self.queues.len() - self.ownerless.len()
     }
 
     /// Marks or unmarks the delay queue of `exchange` as ending. Returns `false` if the exchange has

@@ -46,7 +46,9 @@ impl Command {
     fn apply_first_step(&self, topology: &mut Topology, index: u64) -> Result<Outcome, Refusal> {
         topology.check_pattern_version(self)?;
         topology.check_plugin_version(self)?;
-        if ClusterFeature::BoundedEndingQueues.is_on(&*topology) {
+        if ClusterFeature::BoundedEndingQueues.is_on(&*topology)
+            && !ClusterFeature::EndedQueuePolicies.is_on(&*topology)
+        {
             topology.check_ending_queues(self)?;
         }
         let resolved = codec::parameters::resolve(self, topology)?;

@@ -428,7 +428,7 @@ impl VHost {
             name: name.clone(),
             is_operator,
             previous,
-            queues: self.queues.candidate_slots(&affected),
+            queues: self.queue_candidates(&affected),
             exchanges: self.exchanges.candidate_slots(&affected),
             deduplicated: deduplicates.then_some(affected),
         })))
@@ -466,11 +466,12 @@ impl VHost {
         let queues = queues.filter_map(|before| {
             let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
             let class = before.declared().class();
-            let matches = |policy: &Policy| policy.applies_to_queue(&before.name, class);
+            let matches = |policy: &Policy| policy.applies_to_queue(before.policy_name(), class);
             let is_partial = |policy: &Policy| {
-                policy.has_unfit_key(class) && policy.covers_queue(&before.name, before.kind)
+                policy.has_unfit_key(class)
+                    && policy.covers_queue(before.policy_name(), before.kind)
             };
-            let whole = change.effective(&before.name, policy, operator, matches);
+            let whole = change.effective(before.policy_name(), policy, operator, matches);
             let whole = whole.map(|whole| Effective {
                 class: Some(class),
                 ..whole

@@ -172,6 +172,9 @@ impl Topology {
         if delete.id.is_some_and(|id| id != queue.id) {
             return Ok(outcome);
         }
+        if delete.keeps_letters && queue.is_ending() {
+            return Ok(outcome);
+        }
         let queue = Arc::clone(queue);
         vhost.remove_queue(&delete.name, &mut outcome);
         if delete.keeps_letters {

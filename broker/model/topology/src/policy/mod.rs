@@ -109,7 +109,7 @@ impl Policy {
     /// Whether the policy applies to a queue in full, regardless of priority, or is the partial
     /// policy that the queue lists.
     pub fn fits(&self, queue: &QueueInfo) -> bool {
-        self.applies_to_queue(&queue.name, queue.declared().class())
+        self.applies_to_queue(queue.policy_name(), queue.declared().class())
             || queue.listed_policy(false) == Some(&self.name)
     }
 

@@ -130,12 +130,12 @@ impl VHost {
     /// policies apply.
     pub fn has_partial_target(&self, queue: &QueueInfo) -> bool {
         let class = queue.declared().class();
-        let mut policies = self.policies.candidates(&queue.name);
+        let mut policies = self.policies.candidates(queue.policy_name());
         queue.kind != QueueType::Stream
             && policies.any(|policy| {
                 policy.definition.contains_key(DEAD_LETTER_EXCHANGE.key)
                     && policy.has_unfit_key(class)
-                    && policy.covers_queue(&queue.name, queue.kind)
+                    && policy.covers_queue(queue.policy_name(), queue.kind)
             })
     }
 

@@ -49,6 +49,18 @@ impl Topology {
         names.filter_map(|name| self.vhost(name))
     }
 
+    /// The queues of the stored sessions whose clients are away.
+    pub fn queues_of_absent_sessions(&self) -> std::collections::BTreeSet<crate::QueueId> {
+        let mut queues = std::collections::BTreeSet::new();
+        for vhost in self.vhosts_with_stored_state() {
+            let sessions = vhost.stored().sessions().map(|(_, session)| session);
+            let absent = sessions.filter(|session| session.left_ms.is_some());
+            let names = absent.flat_map(|session| &session.queues);
+            queues.extend(names.filter_map(|(name, _)| Some(vhost.queues.get(name)?.id)));
+        }
+        queues
+    }
+
     /// The virtual hosts that have wills to publish, by name.
     pub fn vhosts_with_due_wills(&self) -> impl Iterator<Item = &VHost> {
         let names = self.stored.with_due_wills.iter();

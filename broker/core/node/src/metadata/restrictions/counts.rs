@@ -27,10 +27,6 @@ impl Rules {
         command: &Command,
         pending: usize,
     ) -> Result<(), Refusal> {
-        // A standalone node's state machine lacks this check.
-        if matches!(command, Command::DeclareQueue(_)) {
-            base.topology().check_ending_queues(command)?;
-        }
         let limits = &self.restrictions().counts;
         if let Command::DeclareExchange(declare) = command
             && let Some(name) = declare.own_queue()
@@ -52,7 +48,7 @@ impl Rules {
             Command::DeclareQueue(declare) => reached(limits.queues, pending, || {
                 let topology = base.topology();
                 let is_new = topology.queue(&declare.vhost, &declare.name).is_none();
-                is_new.then(|| topology.vhosts().map(VHost::queue_count).sum())
+                is_new.then(|| topology.vhosts().map(VHost::declared_queue_count).sum())
             })
             .map(|limit| {
                 let name = &declare.name;

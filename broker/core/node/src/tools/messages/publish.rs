@@ -162,7 +162,8 @@ impl Publisher<'_> {
 
     /// Checks the permissions for one message, and finds its queues.
     pub fn route(&self, original: &Content, state: State) -> Result<Routed> {
-        // A stuck message has not left yet, so its header `x-death` lacks this death.
+        // `x-death` does not name the source of a due message, nor that of a stuck letter which a
+        // leader of release 0.7.0 has found.
         let stuck_origin;
         let destination =
             if state == State::Stuck && matches!(self.destination, Destination::Origin) {
@@ -450,11 +451,13 @@ impl Publisher<'_> {
                 "the destination has not confirmed the last messages, and may still get them",
             ));
         }
-        // A deleted queue confirms its messages too.
+        // A deleted queue confirms its messages too. It may linger under another name.
         self.tools.await_metadata()?;
         let topology = base.topology();
         let exist = |route: &Vec<Arc<QueueInfo>>| {
-            route.iter().all(|it| topology.queue_by_id(it.id).is_some())
+            route.iter().all(|queue| {
+                (topology.queue_by_id(queue.id)).is_some_and(|current| current.name == queue.name)
+            })
         };
         let mut accepted: Vec<bool> = batch.routes.iter().map(exist).collect();
         drop(topology);

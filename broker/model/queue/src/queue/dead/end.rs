@@ -167,7 +167,7 @@ impl Queue {
     }
 
     /// Whether ready messages are to become dead letters now.
-    fn has_due_messages(&mut self, ctx: &mut Ctx<'_>) -> bool {
+    pub(super) fn has_due_messages(&mut self, ctx: &mut Ctx<'_>) -> bool {
         if self.ready.is_empty() {
             return false;
         }

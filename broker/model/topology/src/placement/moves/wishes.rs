@@ -57,8 +57,8 @@ impl Topology {
     /// Whether a queue's group has fewer replicas than the queue asks for, or none on a node that
     /// it names. Only a move changes that.
     pub fn lacks_replicas(&self, queue: &QueueInfo) -> bool {
-        // An ownerless queue has lost its policies with its name, and stays in its group.
-        if is_ownerless(&queue.name) {
+        // Before cluster version 11 an ownerless queue loses its policies, and stays in its group.
+        if is_ownerless(queue.policy_name()) {
             return false;
         }
         if self.class_in(queue.group).is_none() || !self.is_misplaced(queue) {
@@ -189,7 +189,7 @@ impl Topology {
     pub(crate) fn policy_request(&self, queue: &QueueInfo) -> Option<ReplicaRequest> {
         let vhost = self.vhost(&queue.vhost)?;
         if queue.marks.has_strict_policies {
-            let policies = vhost.replica_policies(&queue.name, queue.declared().class());
+            let policies = vhost.replica_policies(queue.policy_name(), queue.declared().class());
             return self.request_under(policies, &queue.arguments, queue.marks);
         }
         let policies = vhost.whole_policies_of(queue);
