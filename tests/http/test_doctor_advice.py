@@ -18,6 +18,7 @@ from harness.doctor import connect, cure, find, paste, poll, shell
 from harness.federation import federate, until
 from harness.logins import code, service_settings, web_service
 from harness.management import DEADLINE_S, start
+from harness.mqtt_wire import MqttWire
 from harness.paths import ROOT
 from harness.protocols import start_with_protocols
 from harness.servers import free_port, serves
@@ -425,6 +426,27 @@ def test_shovel_with_unroutable_messages(node):
     cure(node, "shovel_drops", "dropped 1 message", by_hand=lambda: ctl(node, "finalize_upgrade"), client=client)
     fill(client, "outbox")
     cure(node, "shovel_blocked", "no binding", by_hand=lambda: client.bind("orders", "amq.direct", "outbox"), client=client)
+
+
+def test_alarms_name_the_messages_that_no_consumer_takes(launch):
+    node, api, _ = start_with_protocols(launch)
+    with node:
+        client = connect(node)
+        MqttWire(node, "away", 1000).subscribe("news").leave()
+        assert MqttWire(node, "").publish("news", b"kept") == 0
+        client.declare("source", durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "missing"})
+        client.put("source", bytes(100_000))
+        find(node, "dead_letters_stuck")
+        ctl(node, "set_disk_free_limit", "1000000GB")
+        cure(node, "publishers_blocked", "Stuck messages hold space", client=client)
+        api.put("/vhost-limits/%2F/max-bytes", {"value": 50_000})
+        finding = find(node, "limit_reached", "absent MQTT clients")
+        for holder, command in ("stuck messages", "messages delete"), ("absent MQTT clients", "ctl purge_queue"):
+            line = until(lambda holder=holder: next((line for line in node.log().splitlines() if f"{holder} hold space" in line), None), holder)
+            assert f"leveret {command} --vhost='/' " in line
+        assert paste(node, finding["last_resort"]["command"]) == "Deleted 1 message.\n"
+        poll(node, lambda findings: all(finding["kind"] != "limit_reached" for finding in findings), None)
+        client.put("source", b"accepted")
 
 
 def test_data_of_an_earlier_release(node):

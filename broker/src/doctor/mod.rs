@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
+use leveret_bytes::{ClusterFeature, DataFeature};
 use leveret_cluster::version::NEWEST;
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Facts, Scope};
@@ -117,19 +117,32 @@ pub(crate) fn gather(
     facts.waiting_transactions = waiting
         .map(|(id, parts)| (id, (parts.transactions, parts.age_ms / 1000)))
         .collect();
-    facts.will_keep = will_keep(node);
+    let absent = node.topology().queues_of_absent_sessions();
+    facts.absent_session_queues = absent.into_iter().map(|id| id.0).collect();
+    facts.will_keep = will_keep(node, &facts);
     facts
 }
 
 /// The queues that drop messages only until the upgrade is finalized.
-fn will_keep(node: &Node) -> BTreeMap<u64, facts::Dropped> {
+fn will_keep(node: &Node, facts: &Facts) -> BTreeMap<u64, facts::Dropped> {
     let version = node.base().cluster_version();
-    if ClusterFeature::KeptMessages.is_in(version) {
+    if DataFeature::LetterLines.is_in(version) {
         return BTreeMap::new();
     }
     let topology = node.topology();
     let dropped = |queue: &QueueInfo| {
-        if queue.delayed_exchange().is_some() {
+        if ClusterFeature::KeptMessages.is_in(version) {
+            let settings = &queue.settings;
+            let is_limited = settings.max_length.is_some() || settings.max_length_bytes.is_some();
+            let makes_letters = settings.dead_letter_exchange.is_some()
+                && (is_limited || settings.message_ttl_ms.is_some());
+            // A message can also expire by its own TTL.
+            let has_stuck = facts.stuck_dead_letters.contains_key(&queue.id.0);
+            let drops = queue.keeps_dead_letters(version)
+                && queue.delayed_exchange().is_none()
+                && !(is_limited && settings.prefers_backpressure());
+            (drops && (makes_letters || has_stuck)).then_some(facts::Dropped::StuckLetters)
+        } else if queue.delayed_exchange().is_some() {
             Some(facts::Dropped::DueMessages)
         } else if queue.settings.dead_letter_exchange.is_none() {
             if topology.vhost(&queue.vhost)?.has_partial_target(queue) {

@@ -77,6 +77,8 @@ pub struct Facts {
     pub access_changes: Vec<AccessChange>,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
     pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
+    /// The queues of the MQTT sessions whose clients are away.
+    pub absent_session_queues: BTreeSet<u64>,
     /// By queue id: the messages that a queue drops until the upgrade is finalized.
     pub will_keep: BTreeMap<u64, Dropped>,
     /// The keys that failing messages block, by queue id.
@@ -450,6 +452,8 @@ pub enum Dropped {
     Exhausted,
     /// Mandatory delayed messages that are unroutable when they are due.
     DueMessages,
+    /// Stuck dead letters, when they exceed the length limit or space runs short.
+    StuckLetters,
 }
 
 /// The key of a queue that a failing message has blocked for the longest time.

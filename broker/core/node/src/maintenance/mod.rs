@@ -8,6 +8,7 @@ mod idle;
 mod locators;
 mod moved;
 mod reclaim;
+mod space_holders;
 pub(crate) mod storage;
 pub(crate) mod transient;
 
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 use self::budget::{Evictor, SHRINK_INTERVAL, Sampler};
 use self::locators::LocatorWriter;
 use self::reclaim::Reclaimer;
+use self::space_holders::SpaceHolders;
 use crate::base::resources::allocator::release_thread_pages;
 use crate::base::resources::incoming::IncomingBodies;
 use crate::base::rest::{REST_INTERVAL, RestWatch};
@@ -167,10 +169,11 @@ impl Maintenance {
                 !shared.stop.load(Ordering::Acquire)
             })
         })?;
+        let holders = SpaceHolders::new(storage);
         let (storage, monitor, damage) = (storage.clone(), monitor.clone(), damage.clone());
         started.spawn("maintenance", move |shared| {
             let reclaimer = Reclaimer::new(&storage, &monitor, &damage);
-            maintain(&storage, reclaimer, shared)
+            maintain(&storage, reclaimer, holders, shared)
         })?;
         Ok(started)
     }
@@ -221,7 +224,12 @@ fn alarm_interval(base: &Base) -> Duration {
 
 /// Runs the maintenance thread: follows the host's clock, compacts the pager, removes expired
 /// deduplication keys, sums up refusals and writes checkpoints.
-fn maintain(storage: &Storage, mut reclaimer: Reclaimer, shared: &Shared) {
+fn maintain(
+    storage: &Storage,
+    mut reclaimer: Reclaimer,
+    mut holders: SpaceHolders,
+    shared: &Shared,
+) {
     let Storage { base, queues, .. } = storage;
     let mut sweeper = KeySweeper::default();
     while !shared.stop.load(Ordering::Acquire) {
@@ -235,6 +243,7 @@ fn maintain(storage: &Storage, mut reclaimer: Reclaimer, shared: &Shared) {
         base.refusal_log.tick();
         sweeper.run_if_due(queues);
         reclaimer.run_if_due();
+        holders.run_if_due();
         if !storage.save_backlogs() {
             shared.await_poll(POLL_INTERVAL);
         }

@@ -1,9 +1,11 @@
 //! Findings about dead letters and due messages that cannot enter their targets.
 
-use super::queues::{about, within};
+use super::queues::{about, name, within};
 use crate::diagnosis::Severity::{Notice, Warning};
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{Dropped, Facts, Queue};
+use crate::shell::{ctl, leveret};
+use crate::text::{bytes, counted};
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     for queue in &facts.queues {
@@ -26,11 +28,57 @@ fn stuck(queue: &Queue, count: u64, cause: &str) -> Finding {
         ))
         .fix(
             "Remove the cause: declare the missing exchange or binding, make room in the target \
-             queue, or start that queue's nodes. `leveret messages` shows, replays and deletes the \
-             stuck messages.",
+             queue, or start that queue's nodes. `leveret messages` with `--stuck` shows, replays \
+             and deletes the stuck messages.",
             within(queue, "list_queues", &columns),
         )
         .weighing(count)
+}
+
+/// Adds to a finding about space the messages that no consumer will take, and the command that
+/// removes them. With a `vhost`, only its queues count.
+pub(super) fn with_space_holders(finding: Finding, facts: &Facts, vhost: Option<&str>) -> Finding {
+    let queues = || {
+        let all = facts.queues.iter();
+        all.filter(|queue| vhost.is_none_or(|vhost| queue.vhost == vhost))
+    };
+    let mut finding = finding;
+    let of_sessions =
+        Vec::from_iter(queues().filter(|queue| {
+            queue.ready_bytes > 0 && facts.absent_session_queues.contains(&queue.id)
+        }));
+    if let Some(largest) = of_sessions.iter().max_by_key(|queue| queue.ready_bytes) {
+        let purge = ctl(
+            "purge_queue",
+            Some(("vhost", &largest.vhost)),
+            &[&largest.name],
+        );
+        finding = finding
+            .because(format!(
+                "The sessions of absent MQTT clients hold {} in {}, the most in {}.",
+                bytes(of_sessions.iter().map(|queue| queue.ready_bytes).sum()),
+                counted(of_sessions.len() as u64, "queue"),
+                name(largest)
+            ))
+            .or_destroy("deletes the messages of that session's queue", purge);
+    }
+    let count = |queue: &Queue| Some(facts.stuck_dead_letters.get(&queue.id)?.0);
+    let stuck = Vec::from_iter(queues().filter_map(|queue| Some((count(queue)?, queue))));
+    if let Some((_, largest)) = stuck.iter().max_by_key(|(count, _)| *count) {
+        let command = "messages delete --all-queues --stuck any";
+        finding = finding
+            .because(format!(
+                "Stuck messages hold space until their cause is removed: {} in {}, the most in {}.",
+                stuck.iter().map(|(count, _)| count).sum::<u64>(),
+                counted(stuck.len() as u64, "queue"),
+                name(largest)
+            ))
+            .or_destroy(
+                "deletes all stuck messages of that queue's virtual host",
+                leveret(command, Some(("vhost", &largest.vhost)), &[]),
+            );
+    }
+    finding
 }
 
 fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
@@ -48,15 +96,30 @@ fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
             "messages over the default delivery limit",
             "give it a `delivery-limit`",
         ),
+        Dropped::StuckLetters => (
+            "stuck dead letters that exceed its length limit, and those that have expired or \
+             overflowed when space runs short",
+            "give it `dead-letter-strategy: at-most-once`",
+        ),
         Dropped::DueMessages => (
             "mandatory messages that are unroutable when they are due",
             "publish them without `mandatory`",
         ),
     };
-    let predicate = "can drop messages today, and will keep them once the upgrade is finalized";
+    let (predicate, subject) = match dropped {
+        // Each node stops dropping them as soon as it runs this release.
+        Dropped::StuckLetters => (
+            "no longer drops stuck messages after this upgrade",
+            "Under release 0.7.0 it",
+        ),
+        _ => (
+            "can drop messages today, and will keep them once the upgrade is finalized",
+            "It",
+        ),
+    };
     let columns = ["name", "arguments", "effective_policy_definition"];
     about(queue, Kind::QueueWillKeep, Notice, predicate)
-        .because(format!("It drops {what}."))
+        .because(format!("{subject} drops {what}."))
         .fix(
             format!(
                 "Kept messages use disk space until they move on. If you rely on the drop, {to_drop}."

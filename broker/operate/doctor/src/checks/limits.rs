@@ -126,6 +126,9 @@ fn at_limit(facts: &Facts, limit: &Limit) -> Finding {
     let mut finding = Finding::new(Kind::LimitReached, severity, subject, &predicate)
         .because(format!("In use: {used} of {max}. {effect}"))
         .fix(advice, command);
+    if limit.what == Limited::VhostBytes {
+        finding = super::dead_letters::with_space_holders(finding, facts, Some(owner));
+    }
     finding.vhost = limit.is_of_vhost().then(|| owner.clone());
     finding.weighing(refused)
 }

@@ -95,6 +95,7 @@ pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Findi
             bytes(size)
         )
     }));
+    let finding = super::dead_letters::with_space_holders(finding, facts, None);
     let vhost = largest.map(|(_, queue)| ("vhost", queue.vhost.as_str()));
     let advice = "Free space on its disk, or consume the largest queues.";
     match node.disk_free.now / 4 {

@@ -167,6 +167,10 @@ impl VhostBlocks {
         self.version.load(Ordering::Acquire)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.blocks.lock().is_empty()
+    }
+
     pub(crate) fn get(&self, vhost: &str) -> Option<Arc<VhostBlock>> {
         self.blocks.lock().get(vhost).cloned()
     }
