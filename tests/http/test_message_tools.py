@@ -395,6 +395,62 @@ def test_streams_delays_retries_and_stuck_letters_are_reached(nodes, queue, chan
     channel.exchange_delete(target.name)
 
 
+def test_stuck_letter_is_a_dead_letter_for_every_tool(queue, channel):
+    source, target = queue(dead_letter_exchange="missing"), queue()
+    channel.queue_bind(source.name, "amq.topic", source.name)
+    channel.basic_publish("amq.topic", source.name, "expired", pika.BasicProperties(delivery_mode=2, expiration="0"))
+    until(lambda: source.bodies(stuck="any") == ["expired"], "the letter is stuck")
+    reject(channel, source.fill(["rejected", "ready"]))
+    until(lambda: source.bodies(stuck="unroutable") == ["expired", "rejected"], "both letters are stuck")
+    assert source.bodies(stuck="refused") == [] and source.bodies(origin=source.name, reason="rejected") == ["rejected"]
+    assert "unroutable" in source.post("search", 400, filter={"stuck": "full"})["reason"]
+    assert {group["reason"]: group["messages"] for group in source.post("summary")["groups"]} == {"expired": 1, "rejected": 1, None: 1}
+    assert "expiration" not in source.exported()[0]["properties"]
+    assert source.job("copy", target, filter={"reason": "expired"})["done"] == 1
+    for holder, state in (source, "stuck"), (target, "ready"):
+        (letter,) = holder.search(reason="expired")
+        (death,) = letter["properties"]["headers"]["x-death"]
+        assert (letter["state"], letter["exchange"], "expiration" in letter["properties"]) == (state, "amq.topic", False)
+        assert (death["queue"], death["exchange"], death["routing-keys"], death["original-expiration"]) == (source.name, "amq.topic", [source.name], "0")
+    assert source.job("replay", filter={"stuck": "any"})["done"] == 2
+    assert source.consume(3) == ["ready", "expired", "rejected"]
+
+
+def test_one_command_takes_the_stuck_messages_of_all_queues(nodes, queue, channel):
+    full = queue(max_length=0, overflow="reject-publish")
+    refused = queue(dead_letter_exchange="", dead_letter_routing_key=full.name)
+    unroutable = queue(dead_letter_exchange="missing")
+    for source in refused, unroutable:
+        reject(channel, source.fill("ab"))
+    arguments = {"x-dead-letter-exchange": "missing", "x-dead-letter-strategy": "at-least-once"}
+    with nodes[0].connect() as connection:
+        owner = connection.channel()
+        inbox = owner.queue_declare(f"{full.name}-inbox", exclusive=True, arguments=arguments).method.queue
+        owner.confirm_delivery()
+        owner.basic_publish("", inbox, "c")
+        owner.basic_reject(owner.basic_get(inbox)[0].delivery_tag, requeue=False)
+
+    def stuck():
+        return {row["name"]: row["messages_dlx"] for row in rows(nodes[0].server, "list_queues", "name", "messages_dlx") if row["messages_dlx"]}
+
+    def on_all(*words, code=0):
+        return Queue(nodes, "--all-queues", declare=False).cli(*words, code=code)
+
+    until(lambda: len(stuck()) == 3 and inbox not in stuck(), "three queues have a stuck letter")
+    (ended,) = set(stuck()) - {refused.name, unroutable.name}
+    on_all("replay", code=2)
+    plan = on_all("delete", "--stuck", "unroutable", "--dry-run")
+    assert plan == f"Would delete 2 messages.\n  1 from queue '{ended}'\n  1 from queue '{unroutable.name}'\n"
+    # The ended queue has no successor, and fails before the other has its turn.
+    assert f"queue '{inbox}' does not exist" in on_all("replay", "--stuck", "unroutable", code=69)
+    assert (unroutable.bodies(), stuck()) == (["b", "a"], {ended: 1, refused.name: 1})
+    jobs = "/vhosts/%2F/messages/jobs"
+    assert nodes[0].api.post(jobs, {"action": "delete", "all": True}).status == 400
+    job = nodes[0].api.post(jobs, {"action": "delete", "filter": {"stuck": "any"}}).json
+    job = nodes[-1].api.eventually(f"{jobs}/{job['id']}", lambda job: job["ended_at"])
+    assert (job["state"], job["done"], stuck(), refused.bodies()) == ("done", 2, {}, ["b"])
+
+
 @one_node
 def test_move_passes_a_deduplication_window(api, queue, channel):
     source, other = queue(), queue()

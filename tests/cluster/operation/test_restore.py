@@ -297,7 +297,10 @@ def test_new_target_drops_nothing_and_a_copy_sends_no_dead_letters(node, tmp_pat
         for source, copy in (("short", "long"), ("owing", "copy"), ("owing", "governed")):
             run(node, "restore", "--queue", source, "--as", copy, file)
             assert states(node, copy) == [("a", "ready"), ("b", "ready")]
-            channel.basic_reject(channel.basic_get(copy)[0].delivery_tag, requeue=False)
+            delivery, properties, _ = channel.basic_get(copy)
+            deaths = [(death["queue"], death["reason"]) for death in (properties.headers or {}).get("x-death", [])]
+            assert deaths == ([("owing", "rejected")] if source == "owing" else [])
+            channel.basic_reject(delivery.delivery_tag, requeue=False)
             assert (drain(channel, copy), depth(channel, "failed")) == ([b"b"], 0)
 
 

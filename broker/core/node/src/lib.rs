@@ -99,6 +99,7 @@ pub(crate) use queues::route_entries::{EntrySink, enqueue_route, groups_of};
 pub use queues::subscription::Subscription;
 pub use queues::transaction::{CommitPause, Transaction, WaitingParts};
 pub use queues::vhost_bytes::VhostBytes;
+pub use queues::x_death::Dying;
 pub use recovery::local_damage;
 pub use replicas::group_majorities::risk::name_queues;
 pub use replicas::rpc::{AdminRequest, NodeQuery};

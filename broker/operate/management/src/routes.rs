@@ -326,6 +326,11 @@ routes! {
     "/vhosts/{vhost}/start/{node}" => [post(Admin, vhosts::start, "Starts a virtual host, which runs already")],
     "/vhosts/{vhost}/permissions" => [get(Admin, access::list, "Permissions in a virtual host")],
     "/vhosts/{vhost}/topic-permissions" => [get(Admin, access::list_topic, "Topic permissions in a virtual host")],
+    "/vhosts/{vhost}/messages/jobs" => [post(Vhost, message_tools::start, "Starts to replay, move, copy or delete the stuck messages of all queues")],
+    "/vhosts/{vhost}/messages/jobs/{id}" => [
+        get(Vhost, message_tools::job, "The progress of a job on all queues"),
+        delete(Vhost, message_tools::job, "Cancels a job on all queues after its current batch"),
+    ],
     "/vhosts/{vhost}/connections" => [get(Vhost, connections::list, "Connections to a virtual host")],
     "/vhosts/{vhost}/channels" => [get(Vhost, connections::channels, "Channels in a virtual host")],
 

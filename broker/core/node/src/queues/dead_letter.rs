@@ -13,10 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leveret_amqp10_codec::message::added::note_death;
 use leveret_amqp10_codec::without_hidden_keys;
 use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle};
 use leveret_topology::{QueueId, QueueInfo, QueueType};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
@@ -28,7 +26,7 @@ use self::pacer::{Letter, Pacer};
 use super::amended::amended_properties;
 use super::delayed::Delayed;
 use super::routing_keys::all_keys;
-use super::x_death::{add_death, is_cycle};
+use super::x_death::{Dying, add_death, is_cycle, letter_properties};
 use crate::replicas::groups::Groups;
 use crate::{Attributes, Base, Counts, FollowUp, Queues, Submission};
 
@@ -274,7 +272,8 @@ impl DeadLetters {
             headers.remove("x-death");
         }
         let wall_ms = crate::wall_ms();
-        let deaths = add_death(&mut headers, source, dead, wall_ms);
+        let dying = Dying::of(source.declared_name(), dead.reason, &dead.message);
+        let deaths = add_death(&mut headers, dying, wall_ms);
         // The message is routed by the new key only. RabbitMQ 4 keeps the header, which is safe if
         // `visible_keys` can tell from the keys that it has ceased to apply.
         if let Some(key) = &source.settings.dead_letter_routing_key
@@ -282,11 +281,7 @@ impl DeadLetters {
         {
             headers.remove("CC");
         }
-        let mut edit = PropertiesEdit::new(raw).headers(&headers);
-        // Otherwise the message could expire again at once in the target queue.
-        edit = edit.remove(Property::Expiration);
-        let properties = edit.to_bytes();
-        let properties = note_death(&properties, wall_ms).unwrap_or(properties);
+        let properties = letter_properties(raw, &headers, wall_ms);
         let key_refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         // As in RabbitMQ, routing sees the updated headers, including `x-death`.
         let properties_ref = PropertiesRef::new(&properties);

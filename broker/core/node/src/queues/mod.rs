@@ -38,7 +38,7 @@ mod timers;
 pub(crate) mod transaction;
 pub(crate) mod transport;
 pub(crate) mod vhost_bytes;
-mod x_death;
+pub(crate) mod x_death;
 
 use std::sync::{Arc, Weak};
 

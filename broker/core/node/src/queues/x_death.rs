@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use leveret_amqp10_codec::message::added::note_death;
+use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
-use leveret_queue::DeadLetter;
-use leveret_topology::QueueInfo;
+use leveret_queue::{DeadReason, Message};
 
 use super::routing_keys::visible_keys;
 
@@ -75,26 +76,68 @@ pub(super) fn is_cycle(headers: &FieldTable, own: u8, queue: &[u8]) -> bool {
     false
 }
 
+/// A message that leaves its queue as a dead letter.
+#[derive(Clone, Copy)]
+pub struct Dying<'a> {
+    /// The declared name of the queue.
+    pub queue: &'a str,
+    /// Why the message leaves it.
+    pub reason: DeadReason,
+    /// The exchange to which the message was published.
+    pub exchange: &'a [u8],
+    /// Its routing key there.
+    pub routing_key: &'a [u8],
+    /// Its encoded properties.
+    pub properties: &'a [u8],
+    /// See [`Message::deaths`].
+    pub deaths: u8,
+}
+
+impl<'a> Dying<'a> {
+    pub(crate) fn of(queue: &'a str, reason: DeadReason, message: &'a Message) -> Dying<'a> {
+        let (exchange, routing_key, properties, _) = message.content();
+        Dying {
+            queue,
+            reason,
+            exchange,
+            routing_key,
+            properties,
+            deaths: message.deaths(),
+        }
+    }
+
+    /// The properties of the dead letter, for a tool that takes it before it is routed.
+    pub fn letter_properties(self, wall_ms: u64) -> Vec<u8> {
+        let properties = PropertiesRef::new(self.properties);
+        let mut headers = properties.decode_headers().unwrap_or_default();
+        add_death(&mut headers, self, wall_ms);
+        letter_properties(self.properties, &headers, wall_ms)
+    }
+}
+
+/// Gives a dead letter's properties the `headers` that record its death.
+pub(super) fn letter_properties(raw: &[u8], headers: &FieldTable, wall_ms: u64) -> Vec<u8> {
+    // With its expiration, the message could expire again at once in the target queue.
+    let edit = PropertiesEdit::new(raw).headers(headers);
+    let properties = edit.remove(Property::Expiration).to_bytes();
+    note_death(&properties, wall_ms).unwrap_or(properties)
+}
+
 /// Records a death in `x-death`, which has one counted entry per queue and reason, most recent
 /// first. Returns how many of the first entries the broker has written since a client published the
 /// message.
-pub(super) fn add_death(
-    headers: &mut FieldTable,
-    source: &QueueInfo,
-    dead: &DeadLetter,
-    wall_ms: u64,
-) -> u8 {
-    let (exchange, routing_key, raw, _) = dead.message.content();
-    let queue = source.declared_name().as_bytes();
-    let reason = dead.reason.as_str().as_bytes();
+pub(super) fn add_death(headers: &mut FieldTable, dying: Dying<'_>, wall_ms: u64) -> u8 {
+    let (exchange, routing_key, raw) = (dying.exchange, dying.routing_key, dying.properties);
+    let queue = dying.queue.as_bytes();
+    let reason = dying.reason.as_str().as_bytes();
     let mut entries = without_repeats(deaths(headers));
     let known = entries
         .iter()
         .position(|entry| queue_and_reason(entry) == Some((queue, reason)));
-    let own = dead.message.deaths();
+    let own = dying.deaths;
     let own = own.saturating_add(u8::from(known.is_none_or(|at| at >= own.into())));
     let keys = || {
-        let keys = visible_keys(routing_key, headers, dead.message.deaths()).into_iter();
+        let keys = visible_keys(routing_key, headers, dying.deaths).into_iter();
         FieldValue::Array(keys.map(FieldValue::LongStr).collect())
     };
     let entry = match known.map(|at| entries.remove(at)) {
@@ -106,7 +149,7 @@ pub(super) fn add_death(
             entry.insert("count", FieldValue::Long(count.saturating_add(1)));
             // A client published this entry, perhaps with another key. `visible_keys` must not
             // take that for a key that dead-lettering has replaced.
-            if known >= Some(dead.message.deaths().into()) {
+            if known >= Some(dying.deaths.into()) {
                 entry.insert("routing-keys", keys());
             }
             entry

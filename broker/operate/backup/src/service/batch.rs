@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leveret_bytes::ByteReader;
 use leveret_cluster::GroupId;
-use leveret_node::Node;
+use leveret_node::{Dying, Node};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, Message, MessageState, NewMessage, QueueId, Receipt};
 use leveret_topology::{QueueInfo, QueueType};
@@ -28,6 +28,8 @@ struct Sharing {
     state: MessageState,
     /// The task of the receipts, if the queues need them.
     task: Option<u64>,
+    /// The queue, and the state of a dead letter that it gets as a ready message.
+    stranded: Option<(QueueId, MessageState)>,
 }
 
 /// The restore of a queue that may have other messages, and so needs receipts.
@@ -41,12 +43,14 @@ pub(super) struct Append {
 
 /// Builds the entries, which are in order within each group. Returns `None` for a malformed batch.
 /// `overhead_from` has the value in the record of each queue, and `appends` has an item for each.
+/// `source` is the name in the backup of the only queue, if the restore may give it another.
 pub(super) fn entries(
     batch: &[u8],
     queues: &[Arc<QueueInfo>],
     overhead_from: &[Option<u64>],
     node: &Node,
     appends: &[Option<Append>],
+    source: Option<&str>,
 ) -> Option<Vec<(GroupId, EntryBuilder)>> {
     // The leader stores the times of restored messages as they are, so they are queue times.
     let time = node.queue_time();
@@ -75,10 +79,22 @@ pub(super) fn entries(
         }
         let copies = copies(&record, queues, overhead_from, now_ms, appends)?;
         for (sharing, positions) in copies {
+            let of_letter = sharing.stranded.and_then(|(queue, state)| {
+                let (reason, deaths) = state.death()?;
+                let dying = Dying {
+                    queue: source.unwrap_or(by_id[&queue].declared_name()),
+                    reason,
+                    exchange: record.exchange,
+                    routing_key: record.routing_key,
+                    properties: record.properties,
+                    deaths,
+                };
+                Some(dying.letter_properties(leveret_node::wall_ms()))
+            });
             let message = NewMessage {
                 exchange: record.exchange,
                 routing_key: record.routing_key,
-                properties: record.properties,
+                properties: of_letter.as_deref().unwrap_or(record.properties),
                 body: &[record.body],
                 // A restart must leave a prefix of each durable queue, or a resume could not tell
                 // from its length which messages are missing. The properties stay as they are.
@@ -192,7 +208,7 @@ fn copies(
     for place in &record.places {
         let queue = queues.get(place.queue as usize)?;
         let task = appends.get(place.queue as usize)?.map(|append| append.task);
-        // A queue that would drop a dead letter gets a ready message.
+        // A queue that would drop a dead letter gets it as a ready message, with its `x-death`.
         let would_drop =
             task.is_some() && place.state.is_dead_letter() && drops_dead_letters(queue);
         let from = overhead_from.get(place.queue as usize).copied().flatten();
@@ -202,6 +218,8 @@ fn copies(
                 true => MessageState::default(),
                 false => place.state,
             },
+            stranded: (would_drop && queue.delayed_exchange().is_none())
+                .then_some((queue.id.0, place.state)),
             group: queue.group,
             task,
             // A stream's consumers seek by time. Elsewhere the time only starts the TTL.

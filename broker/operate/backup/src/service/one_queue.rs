@@ -407,6 +407,7 @@ impl Restore<'_> {
             overhead_from,
             data,
             &[Some(append)],
+            Some(&self.id.source),
         )?;
         progress.done = progress.done.max(messages.end);
         self.save(revision, Some(progress))

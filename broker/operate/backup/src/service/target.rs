@@ -105,7 +105,7 @@ fn fill(node: &Node, merge: &Merge, step: RestoreStep, data: Vec<u8>) -> Result<
         } => {
             let queues = held_queues(node, &queues)?;
             let appends = Vec::from_iter(queues.iter().map(|queue| merge.append_to(queue)));
-            write(node, token, &queues, &overhead_from, data, &appends)?
+            write(node, token, &queues, &overhead_from, data, &appends, None)?
         }
         RestoreStep::Note(name) => {
             for queue in held_queues(node, &[name])? {
@@ -365,6 +365,7 @@ pub(super) fn write(
     overhead_from: &[Option<u64>],
     mut data: Vec<u8>,
     appends: &[Option<Append>],
+    source: Option<&str>,
 ) -> Result<(), Failure> {
     if token.is_some() {
         let token = stage(node, token, &data)?;
@@ -385,7 +386,7 @@ pub(super) fn write(
         }
         leveret_host::thread::sleep(Duration::from_millis(50));
     }
-    let entries = batch::entries(&data, queues, overhead_from, node, appends);
+    let entries = batch::entries(&data, queues, overhead_from, node, appends, source);
     drop(data);
     let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
     match node.backup().fill(entries).map_err(temporary)? {

@@ -14,10 +14,11 @@ const EXAMPLES: &str = "Examples:
   leveret messages replay dlq --origin orders --reason rejected --rate 100
   leveret messages move dlq --header tenant=acme --to parked --dry-run
   leveret messages delete dlq --id 17,18
+  leveret messages replay --all-queues --stuck unroutable
   leveret messages export dlq dlq.jsonl --older-than 7d";
 
 /// The conditions whose value is one text: switch, value and help.
-const TEXTS: [(&str, &str, &str); 5] = [
+const TEXTS: [(&str, &str, &str); 6] = [
     ("body", "TEXT", "The body contains this text"),
     ("routing-key", "PATTERN", "The routing key"),
     ("exchange", "PATTERN", "The exchange"),
@@ -30,6 +31,11 @@ const TEXTS: [(&str, &str, &str); 5] = [
         "reason",
         "PATTERN",
         "Why it last died: rejected, expired, maxlen or delivery_limit",
+    ),
+    (
+        "stuck",
+        "CAUSE",
+        "Stuck for this cause: unroutable, refused, unavailable or any",
     ),
 ];
 
@@ -131,6 +137,8 @@ pub fn command() -> Command {
             Arg::new("queue")
                 .value_name("QUEUE")
                 .required(true)
+                // The node takes an empty name for all queues.
+                .value_parser(clap::builder::NonEmptyStringValueParser::new())
                 .help("The queue"),
             option("vhost", "NAME", "The virtual host")
                 .short('p')
@@ -154,9 +162,18 @@ pub fn command() -> Command {
             "detach",
             "Prints the job's id and exits, while the job continues",
         );
+        let all_queues = flag(
+            "all-queues",
+            "Takes the stuck messages of all queues of the virtual host; needs --stuck",
+        )
+        .requires("stuck")
+        .conflicts_with_all(["queue", "detach", "id"]);
         listing(name, about)
+            .mut_arg("queue", |queue| {
+                queue.required(false).required_unless_present("all-queues")
+            })
             .args(&pacing)
-            .args([limit.clone(), detach])
+            .args([limit.clone(), detach, all_queues])
             .args(conditions())
     };
     let transfer = |name, about| {

@@ -18,9 +18,13 @@ fn outcome(job: &Value) -> String {
         counted(number(&job["matched"]), "message"),
     );
     if job["dry_run"] == true {
-        let queues = job["destinations"].as_object().into_iter().flatten();
-        let queues = queues.map(|(name, count)| {
-            format!("\n  {count} to queue '{}'", crate::format::escaped(name))
+        let lists = [("sources", "from"), ("destinations", "to")].into_iter();
+        let queues = lists.flat_map(|(list, direction)| {
+            let queues = job[list].as_object().into_iter().flatten();
+            queues.map(move |(name, count)| {
+                let name = crate::format::escaped(name);
+                format!("\n  {count} {direction} queue '{name}'")
+            })
         });
         return format!("Would {action} {matched}.{}", String::from_iter(queues));
     }

@@ -57,7 +57,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     }
 }
 
-/// One command on one queue.
+/// One command on one queue, or on all.
 struct Tool<'a> {
     matches: &'a ArgMatches,
     remote: Remote,

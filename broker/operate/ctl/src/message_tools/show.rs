@@ -54,7 +54,7 @@ fn describe(message: &Value) -> String {
             text.push_str(&format!("  {}: {}\n", escaped(name), plain(value)));
         }
     };
-    for name in ["offset", "exchange", "routing_key"] {
+    for name in ["stuck", "offset", "exchange", "routing_key"] {
         add(name, &message[name]);
     }
     add(

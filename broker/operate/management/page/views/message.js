@@ -9,6 +9,7 @@ import { localTable } from "../list.js";
  * @typedef {object} Message
  * @property {string} id
  * @property {string} state
+ * @property {string} [stuck]
  * @property {number} age_ms
  * @property {number} [enqueued_at]
  * @property {number} [due_at]
@@ -38,7 +39,7 @@ export function messageDetails(message) {
   const lines = [
     ["Method", oslo?.method], ["Event type", oslo?.event_type], ["Request ID", oslo?.request_id], ["Reply queue", oslo?.reply_queue],
     ["Dead-lettered", death && `from ${death.queue}: ${death.reason}, ${counted(death.count, "time")}`],
-    ["Exchange", message.exchange || "(the default exchange)"], ["Routing key", message.routing_key],
+    ["Stuck", message.stuck], ["Exchange", message.exchange || "(the default exchange)"], ["Routing key", message.routing_key],
     ["Enqueued", when(message.enqueued_at)], ["Due", when(message.due_at)], ["Offset", count(message.offset)],
     ["Redelivered", message.redelivered ? "yes" : "no"], ["Properties", oneLine(properties)], ["Headers", headerLines.length > 0 && headerLines],
     ["Size", [bytes(message.payload_bytes), message.payload_encoding === "base64" && ", shown in Base64", message.truncated && ", truncated here"]],

@@ -40,6 +40,7 @@ const FILTERS = [
   ["newer_than_ms", "Newer than", "2h", age],
   ["origin", "Died in queue", "", String],
   ["reason", "Death reason", "rejected", String],
+  ["stuck", "Stuck for", "any", String],
 ];
 
 /**

@@ -21,6 +21,7 @@ pub(super) fn body(path: &str) -> Option<Value> {
         "ids": {"type": "array", "items": {"type": "string", "pattern": "^[0-9]+$"}},
         "headers": patterns, "properties": patterns, "routing_key": pattern, "exchange": pattern,
         "reason": pattern, "origin": pattern, "body": text,
+        "stuck": {"type": "string", "enum": ["unroutable", "refused", "unavailable", "any"]},
         "older_than_ms": age, "newer_than_ms": age,
     });
     let (filter, limit) = (closed(filter, &[]), integer(1));
@@ -33,35 +34,33 @@ pub(super) fn body(path: &str) -> Option<Value> {
         json!({"messages": count, "bytes": count}),
         &["messages", "bytes"],
     );
-    Some(
-        match path.strip_prefix("/queues/{vhost}/{queue}/messages/")? {
-            "search" => closed(
-                json!({"filter": filter, "cursor": text, "limit": limit, "truncate": integer(0)}),
-                &[],
-            ),
-            "summary" => closed(json!({"filter": filter, "cursor": text}), &[]),
-            "export" => closed(
-                json!({"filter": filter, "cursor": text, "limit": limit, "dry_run": flag}),
-                &[],
-            ),
-            "import" => closed(
-                json!({
-                    "lines": text, "first_line": limit, "dry_run": flag, "allow_drops": flag,
-                    "planned": planned,
-                }),
-                &["lines"],
-            ),
-            "jobs" => {
-                let fields = json!({
-                    "action": {"type": "string", "enum": ["replay", "move", "copy", "delete"]},
-                    "filter": filter, "destination": destination, "limit": limit, "rate": limit,
-                    "dry_run": flag, "all": flag, "allow_drops": flag,
-                });
-                closed(fields, &["action"])
-            }
-            _ => return None,
-        },
-    )
+    Some(match path.split_once("}/messages/")?.1 {
+        "search" => closed(
+            json!({"filter": filter, "cursor": text, "limit": limit, "truncate": integer(0)}),
+            &[],
+        ),
+        "summary" => closed(json!({"filter": filter, "cursor": text}), &[]),
+        "export" => closed(
+            json!({"filter": filter, "cursor": text, "limit": limit, "dry_run": flag}),
+            &[],
+        ),
+        "import" => closed(
+            json!({
+                "lines": text, "first_line": limit, "dry_run": flag, "allow_drops": flag,
+                "planned": planned,
+            }),
+            &["lines"],
+        ),
+        "jobs" => {
+            let fields = json!({
+                "action": {"type": "string", "enum": ["replay", "move", "copy", "delete"]},
+                "filter": filter, "destination": destination, "limit": limit, "rate": limit,
+                "dry_run": flag, "all": flag, "allow_drops": flag,
+            });
+            closed(fields, &["action"])
+        }
+        _ => return None,
+    })
 }
 
 /// The query parameters of the list of unacknowledged messages.

@@ -23,6 +23,8 @@ pub struct QueueCounts<'a> {
     pub view: &'a QueueView,
     /// The messages that wait for a delayed retry.
     pub retrying: u64,
+    /// The stuck dead letters or due messages.
+    pub stuck: u64,
     /// The messages in any state.
     pub all: u64,
 }
@@ -49,6 +51,7 @@ impl QueueCensus {
         Some(QueueCounts {
             view,
             retrying,
+            stuck,
             all: view.depth.ready + view.depth.unacked + aside,
         })
     }

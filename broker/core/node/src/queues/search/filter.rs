@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use leveret_protocol::field_table::{FieldRef, TableRef};
 use leveret_protocol::properties::Property;
 use leveret_protocol::{FieldValue, PropertiesRef};
-use leveret_queue::{Message, Seq};
+use leveret_queue::{Message, Obstacle, Seq};
 use leveret_topology::Refusal;
 use memchr::memmem;
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,19 @@ const IDS_MAX: usize = 10_000;
 const HEADERS_MAX: usize = 32;
 /// A pattern is compared with every value of a header, at a cost that grows with its length.
 const PATTERN_BYTES_MAX: usize = 1024;
+
+/// The values of the condition `stuck`.
+const STUCK_CAUSES: [&str; 4] = ["unroutable", "refused", "unavailable", "any"];
+
+/// The name by which users know the cause of a stuck message.
+pub(super) fn cause_name(cause: Obstacle) -> &'static str {
+    match cause {
+        Obstacle::Unroutable | Obstacle::OverBudget => "unroutable",
+        Obstacle::Refused(_) => "refused",
+        Obstacle::Unavailable(_) | Obstacle::Node => "unavailable",
+        Obstacle::Various => "various",
+    }
+}
 
 /// The property with this name.
 pub(crate) fn property_named(name: &str) -> Option<Property> {
@@ -66,6 +79,9 @@ pub(crate) struct Filter {
     newer_than_ms: Option<u64>,
     reason: Option<String>,
     origin: Option<String>,
+    /// The cause for which the message is stuck, or `any`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stuck: Option<String>,
 }
 
 impl Filter {
@@ -91,6 +107,7 @@ impl Filter {
             ("exchange", self.exchange.clone()),
             ("reason", self.reason.clone()),
             ("origin", self.origin.clone()),
+            ("stuck", self.stuck.clone()),
             ("older_than_ms", self.older_than_ms.map(|ms| ms.to_string())),
             ("newer_than_ms", self.newer_than_ms.map(|ms| ms.to_string())),
             ("ids", self.ids.as_ref().map(|ids| ids.join(","))),
@@ -115,6 +132,11 @@ impl Filter {
         // An unset variable in a script must not select every message.
         if self.body.as_deref() == Some("") {
             return Err(Refusal::precondition("the filter's body is empty"));
+        }
+        let stuck = self.stuck.as_deref();
+        if stuck.is_some_and(|cause| !STUCK_CAUSES.contains(&cause)) {
+            let text = format!("'stuck' must be one of {}", STUCK_CAUSES.join(", "));
+            return Err(Refusal::precondition(text));
         }
         let names = [
             &self.routing_key,
@@ -171,6 +193,7 @@ impl Filter {
         );
         Ok(Matcher {
             ids,
+            stuck,
             patterns,
             ages_ms: self.older_than_ms.unwrap_or(0)..self.newer_than_ms.unwrap_or(u64::MAX),
             body: self.body.as_ref().map(memmem::Finder::new),
@@ -190,14 +213,23 @@ enum Field<'a> {
 pub(crate) struct Matcher<'a> {
     /// Ascending.
     pub ids: Option<Vec<Seq>>,
+    stuck: Option<&'a str>,
     patterns: Vec<(Field<'a>, Pattern)>,
     ages_ms: std::ops::Range<u64>,
     body: Option<memmem::Finder<'a>>,
 }
 
 impl Matcher<'_> {
-    pub fn matches(&self, seq: Seq, age_ms: u64, message: &Message) -> bool {
-        let (exchange, routing_key, raw, body) = message.content();
+    /// Whether a message that is stuck for `cause`, or is not stuck, can match.
+    pub fn takes(&self, cause: Option<Obstacle>) -> bool {
+        self.stuck.is_none_or(|wanted| {
+            cause.is_some_and(|cause| wanted == "any" || wanted == cause_name(cause))
+        })
+    }
+
+    /// Checks the other conditions. `raw` are the properties that the message has for a tool.
+    pub fn matches(&self, seq: Seq, age_ms: u64, message: &Message, raw: &[u8]) -> bool {
+        let (exchange, routing_key, _, body) = message.content();
         let properties = PropertiesRef::new(raw);
         let fits =
             |(field, pattern): &(Field<'_>, Pattern)| match *field {

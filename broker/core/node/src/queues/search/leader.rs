@@ -1,5 +1,6 @@
 //! The steps that run on the node that serves the queue. Each returns `None` if it is to be repeated.
 
+use std::borrow::Cow;
 use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
@@ -7,13 +8,14 @@ use bytes::Bytes;
 use leveret_host::Age;
 use leveret_queue::account::Reason;
 use leveret_queue::listing::{self, Listing, Pick, ReadHints};
-use leveret_queue::{Effects, Location, Machine, Message, Seq};
+use leveret_queue::{Effects, Location, Machine, Message, Obstacle, Seq};
 use leveret_topology::QueueInfo;
 
-use super::filter::Matcher;
+use super::filter::{Matcher, cause_name};
 use super::scan::{Outcome, State};
 use super::{Content, Death, Finder, Found, Group, Mode, Page, Removal, Scan, add_group};
 use crate::queues::GroupHandle;
+use crate::queues::x_death::Dying;
 
 /// A page ends at this number of matches or groups, at this size, or after this time.
 const PAGE_MESSAGES: usize = 1000;
@@ -43,6 +45,28 @@ fn next_range(matcher: &Matcher<'_>, seqs: &Range<Seq>) -> Range<Seq> {
     match rest.chunk_by(|a, b| b - a <= GAP_MAX).next() {
         Some(near) => near[0]..near[near.len() - 1].saturating_add(1).min(seqs.end),
         None => seqs.end..seqs.end,
+    }
+}
+
+fn cause_of(state: listing::State) -> Option<Obstacle> {
+    match state {
+        listing::State::Stuck { cause, .. } => Some(cause),
+        _ => None,
+    }
+}
+
+/// The properties that every tool sees. A stuck dead letter has those that its target would get.
+fn properties_of<'a>(
+    queue: &QueueInfo,
+    state: listing::State,
+    message: &'a Message,
+) -> Cow<'a, [u8]> {
+    match state {
+        listing::State::Stuck { reason, .. } if queue.delayed_exchange().is_none() => {
+            let dying = Dying::of(queue.declared_name(), reason, message);
+            dying.letter_properties(crate::wall_ms()).into()
+        }
+        _ => message.properties().into(),
     }
 }
 
@@ -93,8 +117,12 @@ impl Finder {
             let read = listing.read(store, &mut hints, &mut |pick, state, message| {
                 let age_ms = now_ms.saturating_sub(clock.published_ms(message.time_ms(), now_ms));
                 collector.page.scanned += 1;
-                if matcher.matches(pick.seq, age_ms.saturating_sub(scan.elapsed_ms), message) {
-                    is_full = collector.add(pick, state, age_ms, message);
+                if matcher.takes(cause_of(state)) {
+                    let properties = properties_of(queue, state, message);
+                    let age_then_ms = age_ms.saturating_sub(scan.elapsed_ms);
+                    if matcher.matches(pick.seq, age_then_ms, message, &properties) {
+                        is_full = collector.add(pick, state, age_ms, message, &properties);
+                    }
                 }
                 is_full |= collector.page.scanned.is_multiple_of(32) && started.age() >= PAGE_TIME;
                 if is_full {
@@ -205,8 +233,15 @@ struct Collector<'a> {
 
 impl Collector<'_> {
     /// Adds a match, and returns whether the page is full.
-    fn add(&mut self, pick: Pick, state: listing::State, age_ms: u64, message: &Message) -> bool {
-        let (exchange, routing_key, properties, body) = message.content();
+    fn add(
+        &mut self,
+        pick: Pick,
+        state: listing::State,
+        age_ms: u64,
+        message: &Message,
+        properties: &[u8],
+    ) -> bool {
+        let (exchange, routing_key, _, body) = message.content();
         // The size of a pick from a stream's chunk is only its part of the stored bytes.
         let size = body.len() as u32;
         let time = &self.finder.base.queue_time;
@@ -245,6 +280,7 @@ impl Collector<'_> {
                 _ if self.is_delay_queue => State::Delayed,
                 _ => State::Ready,
             },
+            stuck: cause_of(state).map(|cause| cause_name(cause).to_owned()),
             redelivered: pick.redelivered,
             enqueued_at,
             age_ms,

@@ -93,6 +93,9 @@ impl Content {
 pub(crate) struct Found {
     pub seq: Seq,
     pub state: State,
+    /// The name of the cause, if the message is stuck.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stuck: Option<String>,
     pub redelivered: bool,
     pub enqueued_at: u64,
     pub age_ms: u64,

@@ -162,10 +162,12 @@ impl Caller {
 
     /// Only the operator may take messages from the queue of another connection.
     pub(super) fn check_not_exclusive(&self, queue: &QueueInfo) -> Result<()> {
-        match queue.is_exclusive() && !self.is_operator() {
-            true => Err(Refusal::locked(queue.resource())),
-            false => Ok(()),
+        // An ending queue has no owner any more, so an administrator may look after its letters.
+        let is_orphan = queue.is_ending() && self.is_administrator;
+        if queue.is_exclusive() && !self.is_operator() && !is_orphan {
+            return Err(Refusal::locked(queue.resource()));
         }
+        Ok(())
     }
 
     pub(super) fn check_user_id(&self, user_id: Option<&[u8]>) -> Result<()> {

@@ -29,11 +29,11 @@ use super::{Caller, Messages, Result, record};
 use crate::queues::search::{Found, Mode, Page, Removal, Scan, State, unavailable};
 
 /// The limit on the queues that a status names.
-const DESTINATIONS_MAX: usize = 100;
+pub(super) const DESTINATIONS_MAX: usize = 100;
 /// The batches a second of a job with a rate limit.
 const BATCHES_A_SECOND: u64 = 10;
 /// A job is cancelled if the command that waits for it has not polled for this long.
-const CALLER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CALLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before an interrupted job may resume on the same node.
 const RESUME_DELAY: Duration = Duration::from_secs(2);
@@ -535,6 +535,11 @@ impl Job {
                 is_move,
             },
         );
+        // An ending queue disappears with its last message.
+        let topology = self.tools.base.topology();
+        if self.queue.is_ending() && topology.queue_by_id(self.queue.id).is_none() {
+            return Ok(());
+        }
         removed.map_err(|refusal| {
             let outcome = if is_move {
                 "were copied, and may also be left in the queue"

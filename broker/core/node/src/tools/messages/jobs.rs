@@ -67,7 +67,10 @@ impl Order {
     }
 
     /// Checks the action, and returns where it publishes.
-    fn take_destination(&mut self, source: &QueueInfo) -> Result<Option<Destination>> {
+    pub(super) fn take_destination(
+        &mut self,
+        source: Option<&QueueInfo>,
+    ) -> Result<Option<Destination>> {
         let refuse = |text: &str| Err(Refusal::precondition(text));
         let Target {
             queue,
@@ -78,12 +81,16 @@ impl Order {
             (.., Some(key)) if key.len() > 255 => {
                 return refuse("the routing key is longer than 255 bytes");
             }
-            ("delete" | "move", ..) if source.kind == QueueType::Stream => {
+            ("delete" | "move", ..)
+                if source.is_some_and(|source| source.kind == QueueType::Stream) =>
+            {
                 return refuse("messages cannot be removed from a stream; copy them instead");
             }
             ("delete", None, None, None) => None,
             ("replay", None, None, None) => Some(Destination::Origin),
-            ("move" | "copy", Some(queue), None, None) if source.name == *queue => {
+            ("move" | "copy", Some(queue), None, None)
+                if source.is_some_and(|source| source.name == *queue) =>
+            {
                 return refuse("the destination is the queue itself");
             }
             ("move" | "copy", Some(queue), None, None) => Some(Destination::Queue(queue)),
@@ -123,6 +130,9 @@ pub(super) struct Status {
     pub left: u64,
     /// The number of matches for each queue.
     pub destinations: BTreeMap<String, u64>,
+    /// The number of matches in each queue, for a job on all queues.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sources: BTreeMap<String, u64>,
     started_at: u64,
     pub ended_at: Option<u64>,
     #[serde(skip)]
@@ -150,7 +160,7 @@ struct Stall {
 }
 
 impl Jobs {
-    fn add(&self, queue: QueueId, status: &Arc<Mutex<Status>>, tenant: Tenant) -> Result<()> {
+    pub fn add(&self, queue: QueueId, status: &Arc<Mutex<Status>>, tenant: Tenant) -> Result<()> {
         let mut all = self.all.lock();
         let Status { id, vhost, .. } = status.lock().clone();
         if all.iter().any(|(_, other)| other.lock().id == id) {
@@ -214,6 +224,15 @@ impl Jobs {
         Some(json!(*status))
     }
 
+    /// The status of a job of this node, which is cancelled first if `cancels`.
+    pub fn status(&self, id: &str, cancels: bool) -> Option<Status> {
+        let all = self.all.lock();
+        let mut statuses = all.iter().map(|(_, status)| status.lock());
+        let mut status = statuses.find(|status| status.id == id)?;
+        status.is_cancelled |= cancels;
+        Some(status.clone())
+    }
+
     /// Whether a job has ended, or `None` if this node does not know it.
     pub fn has_ended(&self, id: &str) -> Option<bool> {
         self.all.lock().iter().find_map(|(_, status)| {
@@ -238,9 +257,38 @@ impl Jobs {
     }
 }
 
+pub(super) fn new_job_number() -> u64 {
+    leveret_host::random::fast() >> 16
+}
+
 impl Messages {
     pub(super) fn wall_ms(&self) -> u64 {
         self.base.queue_time.steady_to_wall(self.base.now_ms())
+    }
+
+    /// The status of a job that starts now.
+    pub(super) fn new_status(
+        &self,
+        caller: &Caller,
+        (vhost, queue): (&str, &str),
+        order: &Order,
+        number: u64,
+    ) -> Status {
+        Status {
+            id: format!("{number:012x}"),
+            node: self.base.name().to_owned(),
+            user: leveret_audit::current_origin()
+                .map(|origin| origin.user)
+                .unwrap_or_default(),
+            vhost: vhost.to_owned(),
+            queue: queue.to_owned(),
+            action: order.action.clone(),
+            dry_run: order.dry_run,
+            state: "checking",
+            started_at: self.wall_ms(),
+            attended_at: caller.is_attending.then(leveret_host::now),
+            ..Status::default()
+        }
     }
 
     pub(super) fn start_job(
@@ -249,15 +297,16 @@ impl Messages {
         queue: Arc<QueueInfo>,
         mut order: Order,
     ) -> Result {
-        let destination = order.take_destination(&queue)?;
-        order.filter.compile()?;
+        let destination = order.take_destination(Some(&queue))?;
+        self.check_filter(&order.filter)?;
         // The CLI has made this check.
         if !caller.is_operator() {
             order.check_selection()?;
         }
         caller.check_not_exclusive(&queue)?;
-        let number = leveret_host::random::fast() >> 16;
-        let id = format!("{number:012x}");
+        let number = new_job_number();
+        let status = self.new_status(caller, (&queue.vhost, &queue.name), &order, number);
+        let id = &status.id;
         let to = match &destination {
             Some(Destination::Queue(name)) => format!(" to={name}"),
             Some(Destination::Exchange(name, key)) => format!(
@@ -277,21 +326,6 @@ impl Messages {
             },
             order.filter.audit_text()
         ));
-        let status = Status {
-            id,
-            node: self.base.name().to_owned(),
-            user: leveret_audit::current_origin()
-                .map(|it| it.user)
-                .unwrap_or_default(),
-            vhost: queue.vhost.to_string(),
-            queue: queue.name.to_string(),
-            action: order.action.clone(),
-            dry_run: order.dry_run,
-            state: "checking",
-            started_at: self.wall_ms(),
-            attended_at: caller.is_attending.then(leveret_host::now),
-            ..Status::default()
-        };
         let plan = Plan {
             number,
             queue: queue.id.0,
@@ -336,7 +370,7 @@ impl Messages {
         // A job that resumes and ends meanwhile is then in one of the two lists.
         let mut saved = self.saved_statuses(queue);
         let answers = self.ask_everywhere(
-            queue,
+            queue.id,
             &PeerQuery::Jobs {
                 cancel: cancel.map(str::to_owned),
             },

@@ -58,7 +58,7 @@ impl Messages {
         if holders.is_empty() {
             return BTreeMap::new();
         }
-        let answers = self.ask_everywhere(queue, &PeerQuery::Holders(holders));
+        let answers = self.ask_everywhere(queue.id, &PeerQuery::Holders(holders));
         let pairs = |it| serde_json::from_value::<Vec<(Holder, Value)>>(it).unwrap_or_default();
         answers.into_iter().flat_map(pairs).collect()
     }

@@ -6,6 +6,7 @@
 //! `docs/internals/message-tools.md`.
 
 mod access;
+mod all_queues;
 mod external;
 mod import;
 mod job;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
 use serde::de::DeserializeOwned;
@@ -31,6 +33,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::access::Caller;
+use self::all_queues::ALL_QUEUES;
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::queues::reports::message_keys::Holder;
 use crate::queues::search::{Filter, Finder, Scan, unavailable};
@@ -90,7 +93,8 @@ impl Messages {
         )
     }
 
-    /// Runs an operation on a queue. `request` and the result are the JSON of the HTTP API.
+    /// Runs an operation on a queue, or a job on all queues if the name is empty. `request` and the
+    /// result are the JSON of the HTTP API.
     ///
     /// # Errors
     /// Refuses with 403 or 404 as AMQP does, with 406 for invalid input, and with 541 if a later
@@ -110,6 +114,9 @@ impl Messages {
             return Ok(status);
         }
         let run = || {
+            if name.is_empty() && request.len() <= REQUEST_BYTES_MAX {
+                return self.run_on_all_queues(caller, vhost, operation, request);
+            }
             let queue = self.find_queue(caller, vhost, name, operation)?;
             match operation {
                 "import" => self.import(caller, &queue, &parse(request)?),
@@ -177,6 +184,31 @@ impl Messages {
         }
     }
 
+    /// Checks that a virtual host exists, and that no restore holds it.
+    fn check_vhost(&self, vhost: &str) -> Result<()> {
+        self.await_metadata()?;
+        let topology = self.base.topology();
+        if topology.vhost(vhost).is_none() {
+            return Err(Refusal::new(
+                ReplyCode::NotFound,
+                format!("no vhost '{vhost}'"),
+            ));
+        }
+        crate::tools::backup::check_not_held(&topology, vhost)
+            .map_err(|refusal| unavailable(refusal.text))
+    }
+
+    /// Validates a filter. A leader of an earlier release does not know the condition `stuck`.
+    fn check_filter(&self, filter: &Filter) -> Result<()> {
+        let is_known = ClusterFeature::StuckTools.is_on(&self.base);
+        if filter.stuck.is_some() && self.queues.is_replicated() && !is_known {
+            return Err(Refusal::precondition(
+                "the condition 'stuck' needs cluster version 11; run `leveret ctl finalize_upgrade`",
+            ));
+        }
+        filter.compile().map(drop)
+    }
+
     fn find_queue(
         &self,
         caller: &Caller,
@@ -184,20 +216,12 @@ impl Messages {
         name: &str,
         operation: &str,
     ) -> Result<Arc<QueueInfo>> {
-        self.await_metadata()?;
-        if self.base.topology().vhost(vhost).is_none() {
-            return Err(Refusal::new(
-                ReplyCode::NotFound,
-                format!("no vhost '{vhost}'"),
-            ));
-        }
+        self.check_vhost(vhost)?;
         match operation {
             "import" => self.check_publish(caller, vhost, "", name.as_bytes())?,
             _ => self.check_read(caller, vhost, name)?,
         }
         let topology = self.base.topology();
-        crate::tools::backup::check_not_held(&topology, vhost)
-            .map_err(|refusal| unavailable(refusal.text))?;
         let queue = topology.expect_queue(vhost, name)?;
         let reads = matches!(
             operation,
@@ -261,8 +285,8 @@ impl Messages {
     }
 
     /// The answers of this node and of the reachable peers.
-    fn ask_everywhere(&self, queue: &QueueInfo, query: &PeerQuery) -> Vec<Value> {
-        let json = serde_json::to_vec(&(queue.id.0, query)).unwrap_or_default();
+    fn ask_everywhere(&self, queue: QueueId, query: &PeerQuery) -> Vec<Value> {
+        let json = serde_json::to_vec(&(queue.0, query)).unwrap_or_default();
         let request = PeerRequest::Admin(AdminRequest::ToolQuery(&json));
         let peers = self
             .queues
@@ -275,11 +299,13 @@ impl Messages {
         answers.chain([self.answer_here(queue, query)]).collect()
     }
 
-    fn answer_here(&self, queue: &QueueInfo, query: &PeerQuery) -> Value {
-        match query {
-            PeerQuery::Jobs { cancel } => self.jobs.report(queue.id, cancel.as_deref()).into(),
-            PeerQuery::Unacked { limit } => self.unacked_here(queue, *limit),
-            PeerQuery::Holders(holders) => self.holders_here(queue, holders),
+    fn answer_here(&self, id: QueueId, query: &PeerQuery) -> Value {
+        let queue = self.base.topology().queue_by_id(id).cloned();
+        match (query, queue) {
+            (PeerQuery::Jobs { cancel }, _) => self.jobs.report(id, cancel.as_deref()).into(),
+            (PeerQuery::Unacked { limit }, Some(queue)) => self.unacked_here(&queue, *limit),
+            (PeerQuery::Holders(holders), Some(queue)) => self.holders_here(&queue, holders),
+            (_, None) => Value::Null,
         }
     }
 
@@ -289,8 +315,9 @@ impl Messages {
             AdminRequest::SearchStep(json) => self.finder.answer(json),
             AdminRequest::ToolQuery(json) => {
                 let (id, query) = serde_json::from_slice(json).ok()?;
-                let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
-                serde_json::to_vec(&self.answer_here(&queue, &query)).ok()
+                let id = QueueId(id);
+                let is_known = id == ALL_QUEUES || self.base.topology().queue_by_id(id).is_some();
+                is_known.then(|| serde_json::to_vec(&self.answer_here(id, &query)).ok())?
             }
             _ => None,
         }

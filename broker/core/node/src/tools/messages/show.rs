@@ -54,6 +54,9 @@ pub(super) fn message(queue: &QueueInfo, found: &Found, truncate: u32) -> Value 
         "properties": properties(&content.properties), "payload": payload,
         "payload_encoding": encoding, "payload_bytes": found.size, "truncated": is_truncated,
     });
+    if let Some(cause) = &found.stuck {
+        shown["stuck"] = cause.as_str().into();
+    }
     if let Some(due_at) = found.due_at {
         shown["due_at"] = due_at.into();
     }
