@@ -103,6 +103,7 @@ def things(managed, api, vhost, name, tmp_path):
         (link,) = api.eventually(f"/federation-links/{vhost}", lambda found: found and found[0]["status"] == "running")
         api.eventually(f"/queues/{vhost}/q", lambda queue: queue.get("messages") == 1)
         job = api.post(f"/queues/{vhost}/q/messages/jobs", {"action": "delete", "dry_run": True}).json
+        of_vhost = api.post(f"/vhosts/{vhost}/messages/jobs", {"action": "delete", "filter": {"stuck": "any"}, "dry_run": True}).json
         yield {
             "vhost": vhost, "queue": "q", "exchange": "amq.topic", "source": "amq.topic", "dtype": "q", "destination": "q", "props": "k",
             "node": q(api.get("/overview").json["node"]), "user": q(name), "username": "guest", "connection": q(of_own["connection_name"]),
@@ -110,7 +111,7 @@ def things(managed, api, vhost, name, tmp_path):
             "within": "1", "unit": "weeks", "pattern": "^q", "filter": "x", "pid": "x",
             "of streams": {"queue": "stream", "connection": q(api.get(f"/stream/connections/{vhost}").json[0]["name"])},
             # By what is before it in the path.
-            "id": {"federation-links": link["id"], "queues": job["id"]},
+            "id": {"federation-links": link["id"], "queues": job["id"], "vhosts": of_vhost["id"]},
             "name": {"parameters": "s", "shovels": "s", "traces": "t", "trace-files": "t.log", "global-parameters": q(name), "policies": "p",
                      "operator-policies": "p"},
         }  # fmt: skip

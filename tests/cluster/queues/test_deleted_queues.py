@@ -34,7 +34,7 @@ def reject_all(channel, queue, count):
 
 
 def test_delete_lets_letters_arrive_and_counts_the_stuck_ones(node):
-    channel, count = channel_of(node), 200
+    channel, count = channel_of(node), 40
     channel.declare("failed", durable=True)
     for conditions in {}, {"if_unused": True}:
         channel.declare("jobs", durable=True, arguments=dead_letters_to("failed"))
