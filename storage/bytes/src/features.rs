@@ -161,7 +161,7 @@ features! {
         StuckTools = 11,
         /// A queue's deletion with `if-empty` counts the messages of committed transactions.
         OrderedCommits = 11,
-        /// The delay queue of every delayed exchange is durable.
+        /// A restart keeps the delayed messages of a non-durable exchange, and their routes.
         DurableDelays = 11,
         /// A job's batch is refused at its commit if it would make its destination drop a message.
         RefusableJobs = 11,

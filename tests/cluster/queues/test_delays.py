@@ -199,6 +199,41 @@ def test_messages_that_fall_due_while_all_nodes_are_down_are_routed(nodes_of, si
 
 
 @BOTH_SIZES
+def test_messages_of_a_non_durable_exchange_survive_restarts(nodes_of, size):  # noqa: F811
+    """No client declares anything again. The route has a further exchange and its alternate exchange."""
+    nodes = nodes_of(size)
+    channel = channel_of(nodes[0])
+    for name in ("later", "empty"):
+        channel.exchange(name, "x-delayed-message", arguments={"x-delayed-type": "topic"})
+    channel.exchange("between", "direct", arguments={"alternate-exchange": "rest"})
+    for name in ("rest", "unrelated"):
+        channel.exchange(name, "fanout")
+    channel.call("exchange.bind", destination="between", source="later", routing_key="job.*")
+    channel.declare("due", durable=True)
+    channel.bind("due", "rest")
+    delay(channel, [HOUR_MS], delivery_mode=2)
+    for how in ("stop", "kill"):
+        delay(channel, [700] * 20, delivery_mode=2)
+        for node in nodes:
+            getattr(node, how)()
+        for node in nodes:
+            node.start(wait=False)
+        for node in nodes:
+            node.wait_serving()
+        until(lambda: cell(nodes[0], "list_exchanges", "later", "messages_delayed") == 1, "messages still wait")
+        channel = channel_of(nodes[-1])
+        assert {int(body.split()[0]) for body in channel.bodies("due")} == set(range(20))
+    if size == 1:
+
+        def own():
+            return {row["name"] for row in rows(nodes[0], "list_exchanges", "name") if row["name"][:4] not in ("", "amq.")}
+
+        until(lambda: own() == {"later", "between", "rest"}, "an exchange without waiting messages is left")
+        channel.call("queue.purge", queue=WAITING)
+        until(lambda: "later" not in own(), "the exchange outlasts its messages")
+
+
+@BOTH_SIZES
 def test_reject_in_a_transaction_waits_only_after_the_commit(nodes_of, size):  # noqa: F811
     node = nodes_of(size)[-1]
     channel = channel_of(node)

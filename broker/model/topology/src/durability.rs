@@ -1,9 +1,10 @@
 //! Decides which commands are durable, and drops transient objects after a full restart.
 
+use leveret_bytes::ClusterFeature;
 use rustc_hash::FxHashSet;
 
 use crate::command::{ChangeBinding, Command};
-use crate::model::Destination;
+use crate::model::{Destination, Name};
 use crate::outcome::Outcome;
 use crate::state::{Topology, VHost};
 
@@ -13,13 +14,13 @@ impl Command {
     ///
     /// Transient queues, transient exchanges and exclusive queues do not survive a restart. A
     /// binding survives if both of its ends do. A deletion is also durable if it may cascade to a
-    /// durable auto-delete exchange.
+    /// durable auto-delete exchange. A delayed exchange counts as durable, because its messages are.
     ///
     /// A non-durable command must still be journaled in order, because a later one can depend on
     /// it.
     pub fn is_durable(&self, state: &Topology) -> bool {
         match self {
-            Command::DeclareExchange(declare) => declare.durable,
+            Command::DeclareExchange(declare) => declare.durable || declare.delay_queue().is_some(),
             Command::DeclareQueue(declare) => declare.durable && declare.exclusive_owner.is_none(),
             Command::Bind(change) => state.vhost(&change.vhost).is_some_and(|vhost| {
                 vhost.is_durable_exchange(&change.source)
@@ -54,7 +55,8 @@ impl Topology {
         let Some(source) = self.exchange(&change.vhost, &change.source) else {
             return false;
         };
-        let binding_is = source.durable && vhost.is_durable_end(&change.destination);
+        let binding_is =
+            vhost.is_durable_exchange(&source.name) && vhost.is_durable_end(&change.destination);
         let exchange_may_go = source.auto_delete
             && vhost.deletion_is_durable(Destination::Exchange(change.source.clone()));
         binding_is || exchange_may_go
@@ -63,6 +65,9 @@ impl Topology {
     /// Drops exclusive and transient queues, transient exchanges, and their bindings. Call this
     /// after all nodes that held the state have restarted. As in RabbitMQ, it does not trigger the
     /// auto-deletion of exchanges.
+    ///
+    /// Delayed messages keep their routes. A transient delayed exchange ends once they are due,
+    /// unless it is declared again. The transient exchanges behind a delayed one stay.
     pub fn drop_transient(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         for vhost in self.vhosts.values_mut() {
@@ -77,7 +82,7 @@ impl VHost {
     fn is_durable_exchange(&self, name: &str) -> bool {
         self.exchanges
             .get(name)
-            .is_some_and(|entry| entry.info.durable)
+            .is_some_and(|entry| entry.info.durable || entry.delay_queue.is_some())
     }
 
     fn is_durable_end(&self, destination: &Destination) -> bool {
@@ -113,10 +118,41 @@ impl VHost {
         for queue in queues.iter().filter(|queue| !queue.durable) {
             self.drop_queue(&queue.name, outcome);
         }
+        let kept = self.routes_of_delayed_messages();
         let exchanges = self.exchanges();
         for exchange in exchanges.iter().filter(|exchange| !exchange.durable) {
-            self.drop_exchange(&exchange.name, outcome);
+            if kept.contains(&exchange.name) {
+                self.set_exchange_ending(&exchange.name, true, outcome);
+            } else {
+                self.drop_exchange(&exchange.name, outcome);
+            }
         }
+    }
+
+    /// The delayed exchanges, and all that their bindings and alternate exchanges lead to.
+    fn routes_of_delayed_messages(&self) -> FxHashSet<Name> {
+        let mut reached = FxHashSet::default();
+        if !ClusterFeature::DurableDelays.is_in(self.version) {
+            return reached;
+        }
+        let delayed = self
+            .exchanges
+            .iter()
+            .filter(|entry| entry.delay_queue.is_some());
+        let mut pending = Vec::from_iter(delayed.map(|entry| &entry.info.name));
+        while let Some(name) = pending.pop() {
+            if let Some(entry) = self.exchanges.get(name)
+                && reached.insert(name.clone())
+            {
+                pending.extend(&entry.info.alternate_exchange);
+                for binding in &entry.bindings {
+                    if let Destination::Exchange(next) = &binding.0.id.destination {
+                        pending.push(next);
+                    }
+                }
+            }
+        }
+        reached
     }
 }
 

@@ -83,7 +83,14 @@ pub(super) fn open(
         && transient::restore(&config, &store, recovered.report.clean, &mut machines)
             .map_err(OpenError::from)?;
     if !keeps_transient {
-        for queue in topology.drop_transient().queues_deleted {
+        let outcome = topology.drop_transient();
+        for change in outcome.queues_changed {
+            let queue = &change.after;
+            if let Some(machine) = machines.get_mut(&queue.group) {
+                machine.update(queue.id.0, settings(queue, NEWEST), 0);
+            }
+        }
+        for queue in outcome.queues_deleted {
             if let Some(machine) = machines.get_mut(&queue.group) {
                 machine.remove(queue.id.0, &leveret_queue::NoStore);
             }

@@ -9,8 +9,9 @@
 //! - So does an expired or auto-delete queue whose dead letters stay stuck, and a queue that is
 //!   deleted while dead letters are on their way.
 //! - The delay queue of an auto-delete exchange ends with the exchange's last binding, and any delay
-//!   queue with a delete of its exchange that has `if-unused`. Its deletion takes the exchange along,
-//!   unless a declare or a new binding has come first.
+//!   queue with a delete of its exchange that has `if-unused`. So does that of a non-durable
+//!   exchange with a restart. Its deletion takes the exchange along, unless a declare or a new
+//!   binding has come first.
 
 use std::sync::Arc;
 

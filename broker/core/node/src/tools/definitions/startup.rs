@@ -70,7 +70,8 @@ fn ended_object(command: &Command, topology: &Topology, is_standalone: bool) -> 
             let is_missing = topology.vhost(&exchange.vhost).is_some()
                 && topology
                     .expect_exchange(&exchange.vhost, &exchange.name)
-                    .is_err();
+                    .ok()
+                    .is_none_or(|found| topology.is_ending_exchange(found));
             (is_temporary && is_missing).then(|| {
                 (
                     exchange.vhost.clone(),
