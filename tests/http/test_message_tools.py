@@ -235,9 +235,19 @@ def test_copy_and_import_drop_nothing_until_they_are_told_to(queue, channel):
 def test_job_stops_before_it_overfills_a_destination_that_others_have_filled(queue):
     source, target = queue().fill("a" * 1000), queue(max_length_bytes=1000)
     job = source.watch(source.post("jobs", 202, action="move", destination={"queue": target.name}, rate=10), lambda job: job["done"] > 0)
-    # With small messages, the destination stays full even if a batch that was checked earlier arrives later.
     target.post("import", lines=line("x") * 1000, allow_drops=True)
     assert "length limit" in source.watch(job)["error"]
+
+
+@pytest.mark.parametrize("limit", [{"max_length": 3000}, {"queue_type": "stream", "max_length_bytes": 300_000}], ids=["queue", "stream"])
+def test_concurrent_jobs_make_their_destination_drop_nothing(queue, limit):
+    """Each job fits by itself, so only the destination's leader can tell that all of them do not."""
+    sources, target = [queue().fill(numbers(range(start, start + 2000))) for start in range(0, 8000, 2000)], queue(**limit)
+    commands = [subprocess.Popen(source.words("move", "--to", target.name), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for source in sources]
+    codes = [command.wait(DEADLINE_S) for command in commands]
+    left = [source.bodies() for source in sources]
+    assert sorted(map(int, sum(left, target.bodies()))) == list(range(8000))
+    assert codes == [69 if bodies else 0 for bodies in left] and 69 in codes and sum(map(len, left)) < 8000
 
 
 @one_node

@@ -26,7 +26,7 @@ use super::faults::TRANSIT_MS;
 use super::ledger::{Lifetime, MessageCopy, Removal, State, Step};
 use super::{Check, Checked, Checker, Delivery, Excuse, MessageId, Period, Verdict};
 use crate::workload::rules::Rules;
-use crate::workload::topology::{Inlet, QueueId, Stage};
+use crate::workload::topology::{Inlet, Outlet, QueueId, Stage};
 use crate::world::DisturbanceKind;
 
 /// A ready consumer protects a message for 10 s at most. The model judges a second less.
@@ -274,9 +274,12 @@ impl Checker<'_> {
 
     fn judge_refusal(&self, removal: &Removal) -> Judged {
         let at_ms = removal.at_ms;
+        // A queue refuses a job's copy in place of any drop, whatever room its consumers have.
+        let feeder = self.topology.fed_by(self.topology.queue_of(removal.stage));
+        let is_of_job = feeder == Some(Outlet::Job) && removal.step == Step::Refused;
         let is_full = |rules: &Rules, (messages, bytes): (u64, u64)| {
             (removal.step == Step::Refused || rules.dead_letters_refusals())
-                && rules.refuses()
+                && (rules.refuses() || is_of_job)
                 && rules.is_exceeded_by(messages + 1, bytes + removal.body_bytes)
         };
         let rules = self.rules_of(removal.stage, at_ms, at_ms);
@@ -285,6 +288,7 @@ impl Checker<'_> {
         // No consumer can take dead letters, retries or the batch of a job.
         let is_blocked = |it: &Rules| is_full(it, removal.length.of(&[State::DeadLetter]));
         if let Some(queue) = self.consumed_queue(removal.stage)
+            && (!is_of_job || rules.iter().all(Rules::refuses))
             && !rules.iter().any(is_blocked)
             && !rules.iter().any(Rules::limits_deliveries)
             && !self.may_park(queue)

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicI64;
 use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_cluster::wire::hello::NodeId;
+use leveret_queue::entry::REFUSABLE;
 use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge, OpRef};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, QueueId, Replica,
@@ -487,7 +488,8 @@ impl LeaderState {
         let Ok(reader) = EntryReader::new(&entry) else {
             return Vec::new();
         };
-        if reader.may_refuse_duplicates() || reader.has_named_publishes() {
+        let is_refusable = reader.queues().any(|(_, first)| first == REFUSABLE);
+        if is_refusable || reader.may_refuse_duplicates() || reader.has_named_publishes() {
             return (0..reader.ops_len()).collect();
         }
         // The other ops may be those of other connections.

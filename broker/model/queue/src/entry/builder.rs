@@ -22,7 +22,7 @@ use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
     COUNTS_OVERHEAD, DUPLICATE, EntryBuf, FLAG_AGAIN, FLAG_PERSISTENT, HEADER, KIND_DELIVER,
     KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER,
-    RESTORES, VERSION, pad8, u32_at,
+    REFUSABLE, RESTORES, VERSION, pad8, u32_at,
 };
 use crate::amendment::Amendment;
 use crate::dedup::{KeyCheck, Scope};
@@ -58,6 +58,14 @@ pub(crate) struct Slot {
     pub seq_first: Seq,
     /// The queue has a default priority. Replicas know no settings, so the entry tells them.
     pub has_default_priority: bool,
+}
+
+impl Slot {
+    /// See [`REFUSABLE`].
+    #[inline]
+    pub fn is_refusable(&self) -> bool {
+        self.seq_first == REFUSABLE
+    }
 }
 
 /// An entry being filled.

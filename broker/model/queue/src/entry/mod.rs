@@ -21,6 +21,7 @@
 //!        12  keys u32                 key records; 0 below cluster version 5
 //!        16  ops
 //!         …  queues × { queue_id u64, seq_first u64 }
+//!            before admission, from cluster version 11 on, a seq_first of 2^64 - 2 makes the messages refusable
 //!         …  keys × record            see `keys.rs`
 //!
 //! op      0  kind u8
@@ -100,6 +101,9 @@ pub(crate) const MESSAGE_HEADER: usize = 32;
 pub(crate) const TABLE_ITEM: usize = 16;
 /// A slot that was refused at admission.
 pub const REFUSED: u16 = u16::MAX;
+/// The `seq_first` of a queue that must refuse the entry's messages, if it would otherwise drop or
+/// dead-letter any message for its length limit. Admission replaces it, so no log has it.
+pub const REFUSABLE: crate::Seq = crate::Seq::MAX - 1;
 /// A slot whose queue has had the message before. The publish is confirmed.
 pub(crate) const DUPLICATE: u16 = u16::MAX - 1;
 

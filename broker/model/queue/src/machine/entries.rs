@@ -170,7 +170,7 @@ impl Machine {
                     return false;
                 }
                 queue.admitted.0 += u64::from(offer.messages);
-                queue.admitted.1 += u64::from(offer.bytes);
+                queue.admitted.1 += queue.counted_bytes(offer.bytes, offer.overhead);
             }
             false
         });
@@ -183,7 +183,7 @@ impl Machine {
                 && self
                     .queues
                     .get(&slot.queue)
-                    .is_some_and(|q| q.refuses_at_limit())
+                    .is_some_and(|queue| queue.refuses_at_limit() || slot.is_refusable())
         })
     }
 
@@ -205,8 +205,12 @@ impl Machine {
             .iter()
             .map(|slot| {
                 let queue = self.queues.get(&slot.queue)?;
-                (queue.settings.overflow != Overflow::DropHead && !entry.is_committed).then(|| {
-                    let passes_on = queue.passes_on(entry);
+                let drops_head = queue.settings.overflow == Overflow::DropHead;
+                if drops_head && slot.is_refusable() {
+                    return Some((queue.capacity_without_drops(), None));
+                }
+                (!drops_head && !entry.is_committed).then(|| {
+                    let passes_on = !slot.is_refusable() && queue.passes_on(entry);
                     let marks = passes_on.then(|| (queue.next_seq, Vec::new()));
                     (
                         queue.capacity(entry.ops(), armed || queue.awaits_reattach, now_ms),
@@ -223,7 +227,7 @@ impl Machine {
             let seq = marks
                 .as_mut()
                 .map(|(next, _)| std::mem::replace(next, *next + 1));
-            if capacity.take(offer.bytes) {
+            if capacity.take(offer) {
                 return Verdict::Take;
             }
             if let Some((seq, (_, marks))) = seq.zip(marks.as_mut()) {

@@ -282,9 +282,10 @@ impl Machine {
                         *letters = letters.saturating_sub(1);
                         continue;
                     }
+                    let counted = queue.counted_bytes(op.body_len(), op.overhead());
                     let (messages, bytes) = &mut queue.admitted;
                     *messages = messages.saturating_sub(1);
-                    *bytes = bytes.saturating_sub(u64::from(op.body_len()));
+                    *bytes = bytes.saturating_sub(counted);
                 }
             }
         }

@@ -63,7 +63,7 @@ impl Machine {
             } else {
                 added.extend(own.iter().map(|check| (slot, check.scope.0, check.key)));
                 let capacity = capacities[slot].as_mut();
-                let is_full = capacity.is_some_and(|capacity| !capacity.take(offer.bytes));
+                let is_full = capacity.is_some_and(|capacity| !capacity.take(offer));
                 is_full.then_some(Reason::MaxLen)
             };
             refusals.extend(refusal.map(|reason| (id, reason)));

@@ -2,6 +2,7 @@
 
 use super::{Ctx, Queue};
 use crate::Overflow;
+use crate::entry::Offer;
 
 /// A number of messages, and the bytes of their bodies. In a stream, the bytes are the stored size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,19 +44,21 @@ impl Length {
     }
 }
 
-/// What a queue with `reject-publish` can still accept.
+/// What a queue can still accept within its length limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Capacity {
     /// The distance to the limits.
     left: Length,
     /// The further messages that consumers have room for.
     room: u64,
+    counts_overhead: bool,
 }
 
 impl Capacity {
     /// Takes the capacity for one message. Returns `false` if the queue refuses it.
-    pub fn take(&mut self, body_bytes: u32) -> bool {
-        let message = Length::of((1, body_bytes.into()));
+    pub fn take(&mut self, offer: Offer) -> bool {
+        let overhead = if self.counts_overhead { offer.overhead } else { 0 };
+        let message = Length::of((1, u64::from(offer.bytes) + u64::from(overhead)));
         let fits = self.left.messages > 0 && self.left.bytes >= message.bytes;
         if fits && self.room > 0 {
             self.room -= 1;
@@ -152,6 +155,23 @@ impl Queue {
         Capacity {
             left: self.limit().minus(length),
             room: room - taken.messages,
+            counts_overhead: false,
         }
+    }
+
+    /// The capacity of a `drop-head` queue or a stream for refusable messages. The room of consumers
+    /// does not count, because they may leave before the messages are committed.
+    pub fn capacity_without_drops(&self) -> Capacity {
+        let length = self.length().plus(Length::of(self.admitted));
+        Capacity {
+            left: self.limit().minus(length),
+            room: 0,
+            counts_overhead: self.stream.is_some(),
+        }
+    }
+
+    /// The bytes of a message that count towards `max-length-bytes`.
+    pub fn counted_bytes(&self, body_bytes: u32, overhead: u32) -> u64 {
+        u64::from(body_bytes) + self.stream.as_ref().map_or(0, |_| overhead.into())
     }
 }

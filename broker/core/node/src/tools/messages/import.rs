@@ -48,11 +48,11 @@ impl Messages {
             source: queue,
             destination: &destination,
             is_move: false,
-            checks_limits: !import.allow_drops,
+            allows_drops: import.allow_drops,
         };
         publisher.check_destination()?;
         let mut limits = LimitCheck::new(self);
-        if publisher.checks_limits && import.dry_run {
+        if !import.allow_drops && import.dry_run {
             limits.add(queue, import.planned)?;
         }
         let (mut numbers, mut contents) = (Vec::new(), Vec::new());
@@ -73,7 +73,7 @@ impl Messages {
             let checked = self
                 .check_line(&publisher, &line)
                 .and_then(|(content, routed)| {
-                    if publisher.checks_limits {
+                    if !import.allow_drops {
                         limits.add_copy(&routed, content.body.len() as u32)?;
                     }
                     Ok(content)

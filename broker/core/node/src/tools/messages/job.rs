@@ -149,8 +149,7 @@ impl Job {
             source: &self.queue,
             destination,
             is_move: self.removes(),
-            // The destinations' lengths may already include a batch that is sent again.
-            checks_limits: !self.plan.allows_drops && !self.has_open_batch.get(),
+            allows_drops: self.plan.allows_drops,
             receipts: None,
         })
     }
@@ -397,7 +396,7 @@ impl Job {
             return Ok(());
         };
         let routed = publisher.route(&found.content, found.state)?;
-        if publisher.checks_limits {
+        if !self.plan.allows_drops {
             limits.add_copy(&routed, found.size)?;
         }
         let destinations = &mut self.status.lock().destinations;

@@ -1,6 +1,7 @@
 //! Refuses copies that would make a destination drop or dead-letter messages for its length limit.
 //!
-//! The check assumes that no consumer takes messages meanwhile.
+//! The check assumes that no consumer takes messages meanwhile. It lets a request fail before it
+//! changes anything. The destination's leader checks again when it admits the copies.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub(super) struct LimitCheck<'a> {
 }
 
 /// Whether a queue drops or dead-letters messages at a length limit.
-fn drops_at_limit(queue: &QueueInfo) -> bool {
+pub(super) fn drops_at_limit(queue: &QueueInfo) -> bool {
     let settings = &queue.settings;
     let is_limited = settings.max_length.is_some() || settings.max_length_bytes.is_some();
     // An exchange's history has only further copies, and is meant to keep the last few.

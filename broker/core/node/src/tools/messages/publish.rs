@@ -7,14 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use leveret_amqp10_codec::message::added::without_failures;
 use leveret_amqp10_codec::without_hidden_keys;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{EntryBuilder, FIXED_OVERHEAD_BYTES, NewMessage, QueueId, Receipt};
 use leveret_topology::{Budget, DedupBy, Publication, QueueInfo, QueueType, Refusal, Routing};
 use litemap::LiteMap;
+use rustc_hash::FxHashSet;
 use serde::{Deserialize, Serialize};
 
-use super::limits::LimitCheck;
+use super::limits::{LimitCheck, drops_at_limit};
 use super::{Caller, Messages, Result};
 use crate::queues::delayed::without_mandatory_mark;
 use crate::queues::history_gates::{Entry, Passes};
@@ -63,8 +65,8 @@ pub(super) struct Publisher<'a> {
     pub destination: &'a Destination,
     /// The originals are removed, so the virtual host's limit `max-bytes` does not apply.
     pub is_move: bool,
-    /// A batch is refused if a destination would drop messages for its length limit.
-    pub checks_limits: bool,
+    /// The destinations may drop messages for their length limits.
+    pub allows_drops: bool,
     pub receipts: Option<Receipts<'a>>,
 }
 
@@ -137,6 +139,17 @@ impl Batch {
         self.fan_out += routed.queues.len();
         self.bytes += content.len();
         self.routes.push(routed.queues);
+    }
+
+    /// Makes each destination refuse a copy for which it would drop or dead-letter a message.
+    fn make_refusable(&mut self) {
+        let limited = self.routes.iter().flatten().filter(|queue| drops_at_limit(queue));
+        let limited = FxHashSet::from_iter(limited.map(|queue| queue.id.0));
+        for (_, entries) in self.entries.iter_mut() {
+            for (entry, _) in entries {
+                entry.make_refusable(|queue| limited.contains(&queue));
+            }
+        }
     }
 }
 
@@ -353,6 +366,11 @@ impl Publisher<'_> {
     /// Publishes copies of `contents`. `stored` gets the ascending positions of those that all their
     /// queues have committed, also after an error.
     pub fn publish(&self, contents: &[(&Content, State)], stored: &mut Vec<usize>) -> Result<()> {
+        let is_refusable = !self.allows_drops && ClusterFeature::RefusableJobs.is_on(&self.tools.base);
+        // The leaders of earlier versions refuse nothing, so this node checks the lengths. Those may
+        // already include a batch that is sent again.
+        let is_resent = self.receipts.is_some_and(|receipts| receipts.has_submitted.get());
+        let checks_limits = !self.allows_drops && !is_refusable && !is_resent;
         let mut first = 0;
         while first < contents.len() {
             self.tools.await_metadata()?;
@@ -363,13 +381,16 @@ impl Publisher<'_> {
                     .receipts
                     .and_then(|all| all.of_messages.get(at).copied());
                 let routed = self.route_past_gates(content, *state, &mut batch.passes)?;
-                if self.checks_limits {
+                if checks_limits {
                     limits.add_copy(&routed, content.body.len() as u32)?;
                 }
                 batch.add(&self.tools.base, routed, receipt, self.tools.base.now_ms());
                 if batch.bytes >= ENTRY_BYTES_MAX || batch.fan_out >= FAN_OUT_MAX {
                     break;
                 }
+            }
+            if is_refusable {
+                batch.make_refusable();
             }
             let accepted = self.commit(batch)?;
             stored.extend(
@@ -380,7 +401,9 @@ impl Publisher<'_> {
             );
             if accepted.contains(&false) {
                 return Err(Refusal::precondition(
-                    "the destination refused a message, because it is full, has a duplicate or was deleted",
+                    "the destination refused a message, because it is full, has a duplicate or was \
+                     deleted. A queue that would drop messages for its length limit takes it with \
+                     --allow-drops (allow_drops in the HTTP API)",
                 ));
             }
             first += accepted.len();

@@ -9,10 +9,10 @@ use super::{EntryBuilder, SLOTS_MAX, Slot};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{
     COUNTS_OVERHEAD, DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAGS_HAND_ON,
-    HAS_REFUSED, HAS_STATES, HEADER, HandOn, KIND_CHUNK, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSED,
+    HAS_REFUSED, HAS_STATES, HEADER, HandOn, KIND_CHUNK, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSABLE, REFUSED,
     RESTORES, chunk, u16_at, u32_at,
 };
-use crate::{QueueId, Seq};
+use crate::{QueueId, Seq, overhead};
 
 /// A queue's decision on a message at admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub(crate) struct Offer {
     pub messages: u32,
     /// The size of their bodies.
     pub bytes: u32,
+    /// What a stream's size limit counts besides the body of a single message.
+    pub overhead: u32,
 }
 
 impl EntryBuilder {
@@ -54,7 +56,7 @@ impl EntryBuilder {
         let slots = reader.queues().map(|(queue, position)| Slot {
             queue,
             enqueues: 0,
-            seq_first: if restores == 0 { 0 } else { position },
+            seq_first: if restores != 0 || position == REFUSABLE { position } else { 0 },
             has_default_priority: false,
         });
         let mut slots: SmallVec<Slot, 1> = slots.collect();
@@ -129,7 +131,7 @@ impl EntryBuilder {
                 let bytes = u32_at(&self.buf, at + 8).unwrap_or(0);
                 let offer = match self.buf[at] {
                     KIND_CHUNK => self.offer_of_chunk(at, bytes),
-                    _ => Offer { messages: 1, bytes },
+                    _ => Offer { messages: 1, bytes, overhead: overhead::of_op(&self.buf[at..]) },
                 };
                 for i in 0..slots as usize {
                     let place = at + MESSAGE_HEADER + i * 2;
@@ -175,6 +177,7 @@ impl EntryBuilder {
         Offer {
             messages: window.len() as u32,
             bytes: bytes_before(window.end) - bytes_before(window.start),
+            overhead: 0,
         }
     }
 
@@ -224,6 +227,14 @@ impl EntryBuilder {
                     *time = clock.to_queue(u64::from_le_bytes(*time)).to_le_bytes();
                 }
             });
+        }
+    }
+
+    /// Makes the queues that `is_meant` accepts refuse those of its messages for which they would
+    /// drop or dead-letter any. Needs cluster version 11.
+    pub fn make_refusable(&mut self, is_meant: impl Fn(QueueId) -> bool) {
+        for slot in self.slots.iter_mut().filter(|slot| is_meant(slot.queue)) {
+            slot.seq_first = REFUSABLE;
         }
     }
 

@@ -21,6 +21,7 @@ impl EntryBuilder {
             && self.buf[1] == 0
             && !self.is_committed
             && self.omitted.is_none()
+            && !self.slots.iter().any(|slot| slot.is_refusable())
             && self.op_offsets().all(|at| self.buf[at] == KIND_ENQUEUE)
     }
 
