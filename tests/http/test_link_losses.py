@@ -121,6 +121,35 @@ def test_retry_of_a_stream_repeats_none_of_many_passed_messages(api, vhost, chan
     assert counts(channel, "to")[0] == 700
 
 
+@pytest.mark.parametrize("is_remote", [False, True], ids=["local", "remote"])
+def test_restarted_shovel_repeats_nothing_of_a_filtered_stream(api, vhost, channel, managed, is_remote):
+    """The first message waits, and the moved ones form more ranges than the plain list of a position has."""
+    channel.queue_declare("log", durable=True, arguments=STREAM)
+    channel.queue_bind("to", "amq.direct", "good")
+    fill(channel, "log", ["late", "good"] * 700)
+    value = {"src_queue": "log", "src_consumer_args": FIRST, "dest_exchange": "amq.direct"}
+    value |= {"src_uri": managed.server.url(vhost)} if is_remote else {}
+    shovel(api, vhost, **value)
+    holds(channel, "to", 700)
+    # The figures are updated once a second, just before the position is stored.
+    for pending in (701, 702):
+        channel.basic_publish("amq.fanout", "late", b"")
+        api.eventually(f"/shovels/{vhost}", lambda rows, pending=pending: rows[0].get("pending") == pending)
+    shovel(api, vhost, **value, reconnect_delay=1)
+    api.eventually(f"/shovels/{vhost}", lambda rows: (rows[0].get("pending"), rows[0]["messages_moved"]) == (702, 0))
+    channel.queue_bind(channel.queue_declare("late").method.queue, "amq.direct", "late")
+    holds(channel, "late", 702)
+    assert counts(channel, "to")[0] == 700
+
+
+def test_unbound_exchange_gets_more_than_a_window_in_order(api, vhost, channel):
+    fill(channel, "from", ["late"] * 30)
+    shovel(api, vhost, dest_exchange="amq.direct", src_prefetch_count=20)
+    status(api, vhost, "blocked")
+    channel.queue_bind("to", "amq.direct", "late")
+    assert numbers(channel, "to", 30) == list(range(30))
+
+
 @pytest.mark.parametrize("has_client", [False, True])
 def test_shovel_does_not_end_an_auto_delete_source(api, vhost, channel, has_client):
     channel.queue_declare("brief", durable=True, auto_delete=True)

@@ -165,6 +165,8 @@ features! {
         DurableDelays = 11,
         /// A job's batch is refused at its commit if it would make its destination drop a message.
         RefusableJobs = 11,
+        /// A shovel may give back the messages that it has set aside, without a failed delivery.
+        GivenBackMessages = 11,
         /// The metadata records who has built each route.
         RouteAuthors = 11,
     }

@@ -462,6 +462,8 @@ pub(crate) struct Consumers {
     /// The single active consumer, if any.
     pub single: Option<u32>,
     pub exclusive: bool,
+    /// A mover has consumed, so messages may be set aside.
+    pub has_had_mover: bool,
     /// The indexes of the attached consumers, kept only with single active consumer.
     #[allow(clippy::box_collection, reason = "keeps an idle queue small")]
     succession: Option<Box<BTreeMap<Rank, u32>>>,
@@ -510,6 +512,7 @@ impl Consumers {
             pace: Pace::UNKNOWN,
             neighbours: Neighbours::default(),
         });
+        self.has_had_mover |= consumer.spec.link.is_mover();
         let index = match self.free.as_mut().and_then(|free| free.pop_first()) {
             Some(free) => {
                 self.slots[free as usize] = Some(consumer);

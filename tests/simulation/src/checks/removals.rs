@@ -247,10 +247,27 @@ impl Checker<'_> {
         (messages, body_bytes)
     }
 
+    /// Whether a shovel or a federation link consumes from a queue.
+    fn has_mover(&self, stage: Stage) -> bool {
+        let queue = self.topology.queue_of(stage);
+        let moves = |outlet| {
+            matches!(
+                outlet,
+                Some(Outlet::Shovel { .. } | Outlet::Federation { .. })
+            )
+        };
+        let is_upstream =
+            self.topology.fed_by(queue) == Some(Outlet::Federation { both_ways: true });
+        !self.is_stream(stage) && (moves(self.topology.queues[queue].outlet) || is_upstream)
+    }
+
     fn judge_drop(&self, copy: &MessageCopy, removal: &Removal) -> Judged {
         let at_ms = removal.at_ms;
+        // What a shovel gives back counts with what it has set aside, and waits for no consumer.
+        let is_given_back = self.has_mover(removal.stage) && !copy.deliveries.is_empty();
+        let more = Vec::from_iter(is_given_back.then_some(State::Unacked));
         let is_over = |rules: &Rules| {
-            let (messages, bytes) = self.length(removal, rules, &[]);
+            let (messages, bytes) = self.length(removal, rules, &more);
             !rules.refuses() && rules.is_exceeded_by(messages, bytes)
         };
         let rules = self.rules_of(removal.stage, at_ms, at_ms);
@@ -266,8 +283,10 @@ impl Checker<'_> {
             Check::DropOfOldest.judge(!removal.passes_older)?;
         }
         match self.free_slots(queue, at_ms, at_ms) {
-            Some(free) if at_ms < copy.admitted_ms + PROTECTED_MS => Check::DropBesideConsumer
-                .judge(free == 0 || self.may_be_held_back(queue, copy, at_ms, at_ms)),
+            Some(free) if at_ms < copy.admitted_ms + PROTECTED_MS && !is_given_back => {
+                Check::DropBesideConsumer
+                    .judge(free == 0 || self.may_be_held_back(queue, copy, at_ms, at_ms))
+            }
             _ => Ok(()),
         }
     }
@@ -283,10 +302,18 @@ impl Checker<'_> {
                 && rules.is_exceeded_by(messages + 1, bytes + removal.body_bytes)
         };
         let rules = self.rules_of(removal.stage, at_ms, at_ms);
-        let is_over = |it: &Rules| is_full(it, self.length(removal, it, &[State::Admitted]));
+        // The ledger cannot tell the messages that a mover has set aside from other unacked ones.
+        let has_mover = self.has_mover(removal.stage);
+        let mut more = vec![State::Admitted];
+        more.extend(has_mover.then_some(State::Unacked));
+        let is_over = |it: &Rules| is_full(it, self.length(removal, it, &more));
         Check::RefusalOverLimit.judge(rules.iter().any(is_over))?;
         // No consumer can take dead letters, retries or the batch of a job.
-        let is_blocked = |it: &Rules| is_full(it, removal.length.of(&[State::DeadLetter]));
+        let is_blocked = |it: &Rules| {
+            let set_aside = has_mover.then_some(State::Unacked);
+            let states = Vec::from_iter(set_aside.into_iter().chain([State::DeadLetter]));
+            is_full(it, removal.length.of(&states))
+        };
         if let Some(queue) = self.consumed_queue(removal.stage)
             && (!is_of_job || rules.iter().all(Rules::refuses))
             && !rules.iter().any(is_blocked)

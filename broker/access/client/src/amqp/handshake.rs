@@ -224,6 +224,7 @@ impl Client {
         });
         self.serves_movers = release >= Some((0, 3));
         self.spares_auto_delete_queues = release >= Some((0, 7));
+        self.takes_messages_back = start.server_properties.get("takes_messages_back").is_some();
         let offered = String::from_utf8_lossy(&start.mechanisms).into_owned();
         let mut wanted = login.mechanisms.iter().copied();
         let mechanism = wanted

@@ -185,6 +185,7 @@ pub struct Client {
     write_failed: bool,
     serves_movers: bool,
     spares_auto_delete_queues: bool,
+    takes_messages_back: bool,
     returned: Option<(BasicReturn, Content)>,
     consumer_tag: ShortStr,
     cluster_name: Option<String>,
@@ -233,6 +234,7 @@ impl Client {
             write_failed: false,
             serves_movers: false,
             spares_auto_delete_queues: false,
+            takes_messages_back: false,
             returned: None,
             consumer_tag: ShortStr::default(),
             cluster_name: None,
@@ -262,6 +264,12 @@ impl Client {
     /// auto-delete queue.
     pub fn spares_auto_delete_queues(&self) -> bool {
         self.spares_auto_delete_queues
+    }
+
+    /// Whether the peer counts no delivery when a mover requeues the messages of a cancelled
+    /// consumer. Only Leveret does that, from cluster version 11 on.
+    pub fn takes_messages_back(&self) -> bool {
+        self.takes_messages_back
     }
 
     /// Lets messages keep their [originals](PropertiesRef::original). The peer must be the broker of

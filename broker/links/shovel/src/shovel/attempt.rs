@@ -3,6 +3,7 @@
 use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{CloseCause, STREAM_OFFSET, short};
 use leveret_protocol::method::{BasicCancel, QueueBind};
+use tokio::time::Instant;
 
 use super::progress::Watching;
 use super::queues::{bind, binding, declare};
@@ -10,12 +11,15 @@ use super::{Shovel, State};
 use crate::connect::Connector;
 use crate::declared::Declared;
 use crate::definition::{Definition, DeleteAfter, PREFETCH, Source, Target};
-use crate::position::{Offsets, Position};
+use crate::position::{Offsets, Passed, Position};
 use crate::renewal::{Renewal, put_unless_behind};
 use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer};
 
 /// The interval at which a changed position is stored, and bindings are made again.
 const TICK: std::time::Duration = std::time::Duration::from_secs(1);
+/// The most ranges of passed offsets that are stored for each second, and for each moved message.
+const RANGES_A_SECOND: u64 = 100_000;
+const RANGES_A_MESSAGE: u64 = 32;
 
 /// How an attempt ends without a failure.
 pub(super) enum Attempt {
@@ -81,6 +85,12 @@ impl Shovel {
             }
         };
         let (mut position, arguments) = self.start_position(stored, src_uri, &queue).await?;
+        if position.stream_id.is_none() && !position.passed.is_empty() {
+            let connected =
+                connector.first_with(std::slice::from_ref(src_uri), 0, definition.src_link());
+            let (_, reader) = connected.await.map_err(Failure::Source)?;
+            self.check_passed(reader, &queue, &mut position).await?;
+        }
         self.set(State::Running, "", Some((src_uri, dest_uri)));
         let Definition { vhost, name, .. } = definition;
         tracing::info!(
@@ -164,13 +174,16 @@ impl Shovel {
         [at_source, at_destination]: &[Declared; 2],
     ) -> Result<Attempt, Failure> {
         transfer.watch().offsets.expected = position.last.filter(|_| !position.is_queue);
-        // The offsets of a remote stream count only after a known message has confirmed them.
-        if !position.is_queue && (position.stream_id.is_some() || position.last.is_some()) {
-            transfer.watch().offsets.passed.clone_from(&position.passed);
+        if !position.is_queue {
+            transfer.watch().offsets.passed = position.passed.all();
+            transfer.watch().offsets.last_passed = position.last_passed;
         }
         let mut ticks = tokio::time::interval(TICK);
         let mut tag = self.definition.consumer_tag.clone();
         let mut held_back = 0;
+        let mut consumers = 0_u64;
+        let mut stored_at = Instant::now();
+        let mut stored_passes = 0;
         let half_window = usize::from(match self.definition.prefetch {
             0 => PREFETCH / 2,
             prefetch => prefetch / 2,
@@ -182,21 +195,37 @@ impl Shovel {
             };
             if transfer.watch().offsets.is_replaced {
                 (position.next, position.last) = (Some(0), None);
-                position.passed.clear();
+                (position.passed, position.last_passed) = (Passed::default(), None);
                 self.store(&position).await?;
             }
             let is_tick = is_tick?;
-            if transfer.needs_redelivery() {
-                transfer.stop_taking();
-            }
+            let is_queue = position.is_queue || transfer.watch().offsets.newest.is_none();
+            let gives_back = transfer.is_give_back_due(is_queue);
             // No message can pass those that wait for the first binding of the only exchange.
             let has_one_exchange = matches!(self.definition.target, Target::Exchange(Some(_), _));
-            if transfer.held_back_count() - held_back > half_window
-                && !(has_one_exchange && transfer.is_unbound())
-            {
+            let is_halted = has_one_exchange && transfer.is_unbound();
+            if gives_back || !is_halted && transfer.held_back_count() - held_back > half_window {
                 held_back = transfer.held_back_count();
-                let old = std::mem::replace(&mut tag, format!("{CONSUMER_TAG}-{held_back}"));
-                self.replace_consumer(&mut transfer, &position, [&old, &tag])?;
+                consumers += 1;
+                let old = std::mem::replace(&mut tag, format!("{CONSUMER_TAG}-{consumers}"));
+                // The new consumer starts first, so that the queue always has one. In a halted
+                // transfer it starts last, so that the messages keep their order.
+                if !is_halted {
+                    self.start_consumer(&mut transfer, &position, &tag)?;
+                }
+                transfer.source().put(BasicCancel {
+                    consumer_tag: short(&old).map_err(Failure::Source)?,
+                    no_wait: false,
+                });
+                if gives_back {
+                    transfer.give_back();
+                }
+                if is_halted {
+                    self.start_consumer(&mut transfer, &position, &tag)?;
+                }
+            }
+            if transfer.needs_redelivery() {
+                transfer.stop_taking();
             }
             let is_ending = transfer.needs_redelivery() && !transfer.awaits_confirms();
             let is_tick = is_tick || is_ending;
@@ -213,21 +242,26 @@ impl Shovel {
                 }
             }
             if let Some(next) = transfer.watch().offsets.next.filter(|_| !position.is_queue) {
-                let step = if is_tick {
+                let offsets = &transfer.watch().offsets;
+                let advance = position
+                    .next
+                    .map_or(u64::MAX, |stored| stored.abs_diff(next));
+                let progress = advance.saturating_add(offsets.passes - stored_passes);
+                // The position grows with its ranges, so a large one is stored less often.
+                let ranges = offsets.passed.len() as u64;
+                let has_rested = stored_at.elapsed().as_secs() >= ranges / RANGES_A_SECOND;
+                let step = if is_ending || is_tick && has_rested {
                     0
                 } else {
-                    self.definition.prefetch / 2
+                    u64::from(self.definition.prefetch / 2).max(ranges / RANGES_A_MESSAGE)
                 };
-                let passed = &transfer.watch().offsets.passed;
-                if position
-                    .next
-                    .is_none_or(|stored| stored.abs_diff(next) > step.into())
-                    || is_tick && position.passed != *passed
-                {
-                    position.passed.clone_from(passed);
+                if progress > step {
+                    position.passed = Passed::of(&offsets.passed);
                     position.next = Some(next);
-                    let last = transfer.watch().offsets.last;
-                    position.last = last.filter(|_| position.stream_id.is_none());
+                    let is_remote = position.stream_id.is_none();
+                    position.last = offsets.last.filter(|_| is_remote);
+                    position.last_passed = offsets.last_passed.filter(|_| is_remote);
+                    (stored_at, stored_passes) = (Instant::now(), offsets.passes);
                     self.store(&position).await?;
                 }
             }
@@ -239,15 +273,14 @@ impl Shovel {
     }
 
     /// Gives the transfer an empty prefetch window, because messages that stay at the source have
-    /// filled that of the `old` consumer. The `new` one starts first, or another broker would delete
-    /// an auto-delete queue.
-    fn replace_consumer(
+    /// filled that of the previous consumer.
+    fn start_consumer(
         &self,
         transfer: &mut Transfer<'_, Watching<'_>>,
         position: &Position,
-        [old, new]: [&str; 2],
+        tag: &str,
     ) -> Result<(), Failure> {
-        let mut consume = transfer.consume(new)?;
+        let mut consume = transfer.consume(tag)?;
         consume.arguments = self.definition.consumer_arguments.clone();
         // An AMQP 1.0 link only gets more credit.
         let is_one_link = transfer.source().speaks_amqp10();
@@ -263,10 +296,6 @@ impl Shovel {
             offsets.has_overlap = true;
         }
         transfer.source().put(consume);
-        transfer.source().put(BasicCancel {
-            consumer_tag: short(old).map_err(Failure::Source)?,
-            no_wait: false,
-        });
         Ok(())
     }
 }

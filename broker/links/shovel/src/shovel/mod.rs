@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 
 use self::attempt::Attempt;
 use crate::definition::Definition;
-use crate::position::Position;
 
 pub use host::Host;
 pub use status::{State, Status};
@@ -25,8 +24,6 @@ pub struct Shovel {
     definition: Definition,
     status: Arc<Mutex<Status>>,
     host: Arc<dyn Host>,
-    /// The position that was stored last, with all its ranges.
-    position: Mutex<Position>,
 }
 
 impl std::fmt::Debug for Shovel {
@@ -57,7 +54,6 @@ impl Shovel {
             definition,
             status,
             host,
-            position: Mutex::default(),
         }
     }
 

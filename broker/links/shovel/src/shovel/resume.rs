@@ -1,14 +1,19 @@
 //! Finds and stores the position from which a shovel reads a stream.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use leveret_client::amqp::Closed;
 use leveret_client::amqp::uri::{Uri, VHOST};
+use leveret_client::amqp::{Client, Closed, Event, STREAM_OFFSET, short};
 use leveret_protocol::FieldTable;
+use leveret_protocol::method::{BasicConsume, BasicQos};
 
 use super::Shovel;
-use crate::position::{Position, distance_from_end};
-use crate::transfer::Failure;
+use crate::position::{Mark, Passed, Position, distance_from_end};
+use crate::transfer::{CONSUMER_TAG, Failure};
+
+/// The time after which a remote stream counts as having no message at an offset.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Shovel {
     /// The position to start from, and the consumer's arguments for it.
@@ -41,7 +46,8 @@ impl Shovel {
             since_s: self.host.now_ms() / 1000,
             next: None,
             last: None,
-            passed: Vec::new(),
+            passed: Passed::default(),
+            last_passed: None,
             is_queue: self.buffer_name().is_some() || uri.host.is_none() && stream_id.is_none(),
         };
         let stored = stored.and_then(|it| serde_json::from_value::<Position>(it).ok());
@@ -49,11 +55,6 @@ impl Shovel {
         else {
             return self.first_position(fresh).await;
         };
-        let own = std::mem::take(&mut *self.position.lock());
-        if own.shortened() == position {
-            self.position.lock().clone_from(&own);
-            position = own;
-        }
         if position.stream_id.is_none() && stream_id.is_some() {
             // The position was restored from a backup.
             position.stream_id = stream_id;
@@ -88,10 +89,53 @@ impl Shovel {
         Ok((fresh, arguments))
     }
 
+    /// Forgets the passed offsets of a remote stream, unless it still has the last passed message.
+    /// A stream that was declared again has other messages at those offsets.
+    pub(super) async fn check_passed(
+        &self,
+        mut reader: Client,
+        queue: &str,
+        position: &mut Position,
+    ) -> Result<(), Failure> {
+        let Some(expected) = position.last_passed.or(position.last) else {
+            position.passed = Passed::default();
+            return Ok(());
+        };
+        let mut arguments = self.definition.consumer_arguments.clone();
+        arguments.insert(STREAM_OFFSET, expected.offset());
+        let read = async {
+            let qos = BasicQos {
+                prefetch_count: 1,
+                ..Default::default()
+            };
+            reader.call(qos).await?;
+            reader.put(BasicConsume {
+                queue: short(queue)?,
+                consumer_tag: short(CONSUMER_TAG)?,
+                arguments,
+                ..Default::default()
+            });
+            loop {
+                if let Some(Event::Delivery(delivery)) = reader.step(true).await? {
+                    return Ok(Mark::of(&delivery));
+                }
+            }
+        };
+        let found = match tokio::time::timeout(READ_TIMEOUT, read).await {
+            Ok(Ok(mark)) => mark,
+            Ok(Err(Closed::Refused(..))) | Err(_) => None,
+            Ok(Err(lost)) => return Err(Failure::Source(lost)),
+        };
+        if found != Some(expected) {
+            (position.passed, position.last_passed) = (Passed::default(), None);
+        }
+        let _ = reader.close_within(READ_TIMEOUT).await;
+        Ok(())
+    }
+
     pub(super) async fn store(&self, position: &Position) -> Result<(), Failure> {
-        self.position.lock().clone_from(position);
         let host = Arc::clone(&self.host);
-        let value = serde_json::json!(position.shortened());
+        let value = serde_json::json!(position);
         let (vhost, name) = (self.definition.vhost.clone(), self.definition.name.clone());
         match leveret_host::spawn_blocking(move || host.store_position(&vhost, &name, value)).await
         {

@@ -6,6 +6,7 @@ use leveret_client::amqp::Content;
 use leveret_protocol::method::BasicPublish;
 use tokio::time::Instant;
 
+use super::give_back::Schedule;
 use super::pace::Pace;
 use super::unrouted::Unrouted;
 
@@ -40,16 +41,20 @@ pub(super) struct Kept {
     pub pace: Pace,
     /// The messages that found no queue. Messages with other routes pass them.
     pub unrouted: Unrouted,
-    /// Why a message was set aside. It stays unacknowledged until the transfer ends.
-    pub set_aside: Option<String>,
-    /// The messages that were set aside. Each fills a place in its consumer's prefetch window.
+    /// Why the last message was set aside.
+    pub set_aside_reason: Option<String>,
+    /// The tags that the destination cannot take. They stay unacknowledged until the transfer ends
+    /// or gives them back, and each fills a place in its consumer's prefetch window.
+    pub set_aside: Vec<u64>,
+    /// The number of messages that were ever set aside.
     pub set_aside_count: usize,
+    pub schedule: Schedule,
 }
 
 impl Kept {
     /// The tag of the oldest message that is not acknowledged.
     pub fn oldest(&self) -> Option<u64> {
-        let uncopied = self.unrouted.uncopied.map(|(first, _)| first);
+        let uncopied = self.unrouted.uncopied.first().copied();
         let copied = self.messages.keys().next().copied();
         copied.into_iter().chain(uncopied).min()
     }

@@ -9,6 +9,7 @@
 //! write backlog. After a refusal, `pace` bounds them further.
 
 mod confirms;
+mod give_back;
 mod in_flight;
 mod pace;
 mod plan;
@@ -260,10 +261,12 @@ impl<'a, W: Watch> Transfer<'a, W> {
             Some("the destination does not answer: messages have waited for 10 s")
         } else if kept.is_refused && !kept.pace.drains() {
             Some("the destination refuses messages: a queue is full or has a duplicate")
-        } else if !kept.unrouted.is_empty() {
+        } else if kept.unrouted.has_routes() {
             Some(kept.unrouted.cause.as_str())
+        } else if kept.set_aside.is_empty() && !kept.schedule.is_recent() {
+            None
         } else {
-            kept.set_aside.as_deref()
+            kept.set_aside_reason.as_deref()
         };
         if !self.was_blocked && reason != stall.reported.as_deref() {
             stall.reported = reason.map(str::to_owned);
@@ -302,7 +305,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// The number of deliveries so far that had to wait while others passed them.
     pub(crate) fn held_back_count(&self) -> usize {
-        self.set_aside_count() + self.in_flight.kept.unrouted.added
+        self.in_flight.kept.set_aside_count + self.in_flight.kept.unrouted.added
     }
 
     /// Whether the last unroutable message met an exchange without any binding.

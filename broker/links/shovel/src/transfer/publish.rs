@@ -53,7 +53,10 @@ impl<W: Watch> Transfer<'_, W> {
             AckMode::OnConfirm => {
                 let kept = &mut self.in_flight.kept;
                 let is_for_queue = publish.exchange.is_empty() && !self.destination.speaks_amqp10();
-                let waits = !kept.unrouted.is_empty() && {
+                if delivery.redelivered {
+                    kept.schedule.count_redelivery(body.len());
+                }
+                let waits = kept.unrouted.has_routes() && {
                     let route = Route::of(&publish, properties);
                     kept.unrouted.is_ahead_of(&publish, route, is_for_queue)
                 };

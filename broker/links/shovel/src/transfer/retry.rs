@@ -162,7 +162,8 @@ impl<W: Watch> Transfer<'_, W> {
     pub(super) fn set_aside(&mut self, tag: u64, why: &str) {
         let reason = format!("a message stays at the source: {why}");
         let kept = &mut self.in_flight.kept;
-        kept.set_aside = Some(reason);
+        kept.set_aside_reason = Some(reason);
+        kept.set_aside.push(tag);
         kept.set_aside_count += 1;
         // The entry stays without its content, so that no multiple ack covers the tag.
         if let Some((_, content)) = kept.messages.get_mut(&tag) {
@@ -173,11 +174,11 @@ impl<W: Watch> Transfer<'_, W> {
 
     /// The number of messages that the destination cannot take.
     pub(crate) fn set_aside_count(&self) -> usize {
-        self.in_flight.kept.set_aside_count
+        self.in_flight.kept.set_aside.len()
     }
 
     pub(super) fn set_aside_failure(&self) -> Option<Failure> {
-        let reason = self.in_flight.kept.set_aside.clone()?;
+        let reason = self.in_flight.kept.set_aside_reason.clone()?;
         Some(Failure::Destination(Closed::Refused(
             ReplyCode::PreconditionFailed.code(),
             reason,

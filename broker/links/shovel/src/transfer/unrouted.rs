@@ -7,7 +7,8 @@
 //! 2. the oldest message of each exchange and routing key;
 //! 3. the oldest message of each set of properties, for exchanges that route by them.
 //!
-//! Once a probe reaches a queue, all messages are published again, in their order.
+//! Once a probe reaches a queue, all messages are published again, in their order. If the transfer
+//! gives messages back, their queue delivers them again instead, so that it can skip expired ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -85,9 +86,15 @@ pub(super) struct Unrouted {
     pub bytes: usize,
     /// When the next round starts.
     pub due_at: Option<Instant>,
-    /// The first tag and the number of the messages without a copy.
-    pub uncopied: Option<(u64, usize)>,
-    /// The messages without a copy are due, so the source has to deliver them again.
+    /// The tags of the messages without a copy.
+    pub uncopied: BTreeSet<u64>,
+    /// The transfer gives the messages back to their queue from time to time.
+    pub is_given_back: bool,
+    /// The groups that were just given back. Until a round at or after `returned_at`, their messages
+    /// wait without a further attempt.
+    returning: [BTreeSet<u64>; 2],
+    returned_at: Option<Instant>,
+    /// Messages are due that the source has to deliver again.
     pub needs_redelivery: bool,
     /// The number of messages that were ever added.
     pub added: usize,
@@ -117,7 +124,32 @@ impl Unrouted {
     }
 
     pub fn uncopied_count(&self) -> usize {
-        self.uncopied.map_or(0, |(_, count)| count)
+        self.uncopied.len()
+    }
+
+    /// Whether a route is known to reach no queue.
+    pub fn has_routes(&self) -> bool {
+        !self.is_empty() || !self.returning[0].is_empty()
+    }
+
+    /// Whether no round is in flight.
+    pub fn is_idle(&self) -> bool {
+        self.stage == Stage::Idle
+    }
+
+    /// Forgets all messages, and returns their tags. No round may be in flight.
+    pub fn take_all(&mut self) -> Vec<u64> {
+        let mut tags = Vec::from_iter(std::mem::take(&mut self.copies).into_keys());
+        tags.extend(std::mem::take(&mut self.uncopied));
+        let groups = std::mem::take(&mut self.groups);
+        if std::mem::take(&mut self.needs_redelivery) {
+            (self.returning, self.unbound) = Default::default();
+        } else {
+            self.returning = groups.map(|group| group.into_iter().map(|(hash, _)| hash).collect());
+        }
+        self.returned_at = Some(Instant::now() + REFUSED_PAUSE);
+        self.bytes = 0;
+        tags
     }
 
     fn has_group(&self, level: usize, route: Route) -> bool {
@@ -129,9 +161,11 @@ impl Unrouted {
     /// Whether a new message would get the same answer as one that waits, and so takes its place
     /// behind that one. `is_for_queue` says that the routing key alone names the target.
     pub fn is_ahead_of(&self, publish: &BasicPublish, route: Route, is_for_queue: bool) -> bool {
+        let level = usize::from(!is_for_queue);
         self.stage != Stage::All
             && (self.unbound.as_ref() == Some(&publish.exchange)
-                || self.has_group(usize::from(!is_for_queue), route))
+                || self.has_group(level, route)
+                || self.returning[level].contains(&route.0[level]))
     }
 
     /// Whether the copy of a further message stays in memory.
@@ -152,8 +186,7 @@ impl Unrouted {
 
     /// Adds a message whose copy is discarded.
     pub fn insert_uncopied(&mut self, tag: u64) {
-        let (first, count) = self.uncopied.unwrap_or((tag, 0));
-        self.uncopied = Some((first.min(tag), count + 1));
+        self.uncopied.insert(tag);
         self.count_new();
     }
 
@@ -193,13 +226,17 @@ impl Unrouted {
 
     /// Starts a round or its next stage, and returns the tags to publish.
     pub fn next_stage(&mut self, now: Instant) -> &BTreeSet<u64> {
+        if self.returned_at.take_if(|at| *at <= now).is_some() {
+            self.returning = Default::default();
+        }
         loop {
             let has_arrival = std::mem::take(&mut self.has_arrival);
             self.stage = match self.stage {
                 Stage::Idle if self.sweep_at.is_some_and(|at| at <= now) => Stage::All,
                 Stage::Idle => Stage::Oldest,
                 Stage::All => {
-                    self.needs_redelivery = self.uncopied.is_some();
+                    self.needs_redelivery =
+                        self.is_given_back && !self.is_empty() || !self.uncopied.is_empty();
                     Stage::Idle
                 }
                 _ if has_arrival => Stage::All,
@@ -213,7 +250,10 @@ impl Unrouted {
                     let steps = std::mem::take(&mut self.round_bytes) / PROBE_BYTES;
                     let steps = u32::try_from(steps + 1).unwrap_or(u32::MAX);
                     let pause = REFUSED_PAUSE.saturating_mul(steps).min(PAUSE_MAX);
-                    self.due_at = (!self.is_empty()).then(|| now + pause);
+                    self.due_at = self.has_routes().then(|| now + pause);
+                    if self.due_at.is_none() {
+                        self.unbound = None;
+                    }
                     return &self.retried;
                 }
                 Stage::Oldest => {
@@ -225,7 +265,9 @@ impl Unrouted {
                 Stage::ByProperties => self.probe(1),
                 Stage::All => {
                     self.sweep_at = Some(now + SWEEP_INTERVAL);
-                    self.retried.extend(self.copies.keys());
+                    if !self.is_given_back {
+                        self.retried.extend(self.copies.keys());
+                    }
                 }
             }
             if !self.retried.is_empty() {

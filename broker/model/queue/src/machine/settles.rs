@@ -67,13 +67,16 @@ impl Machine {
                 .and_then(|range| queue.consumers.find(range.slot));
             let ack_reason = consumer.map_or(Reason::Acknowledged, |consumer| consumer.ack_reason);
             let (mut held, mut exceptions) = (Vec::new(), Vec::new());
+            let mut given_back = Vec::new();
             for range in ranges {
                 let (first, cause) = SettleCause::split(range.first, how);
                 if cause != SettleCause::implied_by(how) && how != Settle::Ack {
                     queue.take_held(range.slot, first, range.count, ctx, &mut exceptions);
                     continue;
                 }
-                if how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
+                if how == Settle::Requeue && queue.has_set_aside(range.slot) {
+                    queue.take_held(range.slot, range.first, range.count, ctx, &mut given_back)
+                } else if how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
                     queue.requeue_range(range.slot, range.first, range.count)
                 } else {
                     queue.take_held(range.slot, range.first, range.count, ctx, &mut held)
@@ -81,6 +84,9 @@ impl Machine {
             }
             queue.count_rejections(&held, how, ctx);
             queue.settle(held, how, ack_reason, ctx);
+            if !given_back.is_empty() {
+                queue.take_back(given_back, ctx);
+            }
             if !exceptions.is_empty() {
                 queue.settle_exceptions(exceptions, how, ctx);
             }
@@ -107,6 +113,8 @@ impl Machine {
         let settled = self.with(id, now_ms, store, effects, |queue, ctx| {
             let consumer = slot.and_then(|slot| queue.consumers.find(slot));
             let no_ack = consumer.is_some_and(|c| c.spec.no_ack);
+            let is_given_back =
+                how == Settle::Requeue && slot.is_some_and(|slot| queue.has_set_aside(slot));
             let (mut taken, mut exceptions) = (Vec::new(), Vec::new());
             for range in ranges {
                 let is_exception =
@@ -142,7 +150,11 @@ impl Machine {
                 _ => Reason::Acknowledged,
             };
             queue.count_rejections(&taken, how, ctx);
-            queue.settle(taken, how, ack_reason, ctx);
+            if is_given_back {
+                queue.take_back(taken, ctx);
+            } else {
+                queue.settle(taken, how, ack_reason, ctx);
+            }
             if !exceptions.is_empty() {
                 // A resent reject may name restored messages, which nobody is to claim now.
                 exceptions.iter_mut().for_each(|hot| hot.claimable = false);

@@ -35,7 +35,7 @@ impl Length {
     }
 
     /// Up to `messages` of these messages. Individual sizes are unknown, so each has the average.
-    fn part(self, messages: u64) -> Length {
+    pub(super) fn part(self, messages: u64) -> Length {
         if messages >= self.messages {
             return self;
         }
@@ -57,7 +57,11 @@ pub(crate) struct Capacity {
 impl Capacity {
     /// Takes the capacity for one message. Returns `false` if the queue refuses it.
     pub fn take(&mut self, offer: Offer) -> bool {
-        let overhead = if self.counts_overhead { offer.overhead } else { 0 };
+        let overhead = if self.counts_overhead {
+            offer.overhead
+        } else {
+            0
+        };
         let message = Length::of((1, u64::from(offer.bytes) + u64::from(overhead)));
         let fits = self.left.messages > 0 && self.left.bytes >= message.bytes;
         if fits && self.room > 0 {
@@ -151,7 +155,8 @@ impl Queue {
             0
         };
         let taken = next.part(room);
-        let length = self.length().plus(admitted).minus(exempt).minus(taken);
+        let backlog = self.length().plus(self.set_aside());
+        let length = backlog.plus(admitted).minus(exempt).minus(taken);
         Capacity {
             left: self.limit().minus(length),
             room: room - taken.messages,
@@ -162,7 +167,8 @@ impl Queue {
     /// The capacity of a `drop-head` queue or a stream for refusable messages. The room of consumers
     /// does not count, because they may leave before the messages are committed.
     pub fn capacity_without_drops(&self) -> Capacity {
-        let length = self.length().plus(Length::of(self.admitted));
+        let backlog = self.length().plus(self.set_aside());
+        let length = backlog.plus(Length::of(self.admitted));
         Capacity {
             left: self.limit().minus(length),
             room: 0,

@@ -33,6 +33,7 @@ mod reserved;
 mod restored;
 mod retry;
 mod rules;
+mod set_aside;
 pub(crate) mod stream;
 mod usage;
 mod waiting;

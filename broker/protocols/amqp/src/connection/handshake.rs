@@ -107,6 +107,9 @@ impl Connection {
         properties.insert("version", longstr(self.core.client.rabbitmq_version()));
         let own = concat!("Leveret ", env!("CARGO_PKG_VERSION"));
         properties.insert("platform", longstr(own));
+        if self.core.client.takes_messages_back() {
+            properties.insert("takes_messages_back", FieldValue::Bool(true));
+        }
         properties.insert("copyright", longstr("Copyright (c) The Leveret authors"));
         properties.insert(
             "information",

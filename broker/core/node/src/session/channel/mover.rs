@@ -1,6 +1,7 @@
 //! The headers by which a moved message keeps its route and passes deduplication windows.
 
 use leveret_amqp10_codec::hidden_keys;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_topology::{DedupBy, QueueInfo};
@@ -18,6 +19,11 @@ const ORIGIN: &str = "x-leveret-origin";
 const TRUSTED_TAGS: [&str; 3] = ["administrator", "impersonator", "policymaker"];
 
 impl ClientSession {
+    /// Whether every queue takes back what a mover has set aside, without counting a delivery.
+    pub fn takes_messages_back(&self) -> bool {
+        ClusterFeature::GivenBackMessages.is_on(&self.base)
+    }
+
     /// Gives a mover's deliveries the header `BCC`, if its user may see those keys.
     pub fn deliver_hidden_keys(&mut self) {
         let has_tag = |tag| self.has_tag(tag);

@@ -143,7 +143,11 @@ impl Batch {
 
     /// Makes each destination refuse a copy for which it would drop or dead-letter a message.
     fn make_refusable(&mut self) {
-        let limited = self.routes.iter().flatten().filter(|queue| drops_at_limit(queue));
+        let limited = self
+            .routes
+            .iter()
+            .flatten()
+            .filter(|queue| drops_at_limit(queue));
         let limited = FxHashSet::from_iter(limited.map(|queue| queue.id.0));
         for (_, entries) in self.entries.iter_mut() {
             for (entry, _) in entries {
@@ -366,10 +370,13 @@ impl Publisher<'_> {
     /// Publishes copies of `contents`. `stored` gets the ascending positions of those that all their
     /// queues have committed, also after an error.
     pub fn publish(&self, contents: &[(&Content, State)], stored: &mut Vec<usize>) -> Result<()> {
-        let is_refusable = !self.allows_drops && ClusterFeature::RefusableJobs.is_on(&self.tools.base);
+        let is_refusable =
+            !self.allows_drops && ClusterFeature::RefusableJobs.is_on(&self.tools.base);
         // The leaders of earlier versions refuse nothing, so this node checks the lengths. Those may
         // already include a batch that is sent again.
-        let is_resent = self.receipts.is_some_and(|receipts| receipts.has_submitted.get());
+        let is_resent = self
+            .receipts
+            .is_some_and(|receipts| receipts.has_submitted.get());
         let checks_limits = !self.allows_drops && !is_refusable && !is_resent;
         let mut first = 0;
         while first < contents.len() {

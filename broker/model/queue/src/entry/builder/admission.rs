@@ -9,8 +9,8 @@ use super::{EntryBuilder, SLOTS_MAX, Slot};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{
     COUNTS_OVERHEAD, DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAGS_HAND_ON,
-    HAS_REFUSED, HAS_STATES, HEADER, HandOn, KIND_CHUNK, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSABLE, REFUSED,
-    RESTORES, chunk, u16_at, u32_at,
+    HAS_REFUSED, HAS_STATES, HEADER, HandOn, KIND_CHUNK, KIND_ENQUEUE, MESSAGE_HEADER, Op,
+    REFUSABLE, REFUSED, RESTORES, chunk, u16_at, u32_at,
 };
 use crate::{QueueId, Seq, overhead};
 
@@ -56,7 +56,11 @@ impl EntryBuilder {
         let slots = reader.queues().map(|(queue, position)| Slot {
             queue,
             enqueues: 0,
-            seq_first: if restores != 0 || position == REFUSABLE { position } else { 0 },
+            seq_first: if restores != 0 || position == REFUSABLE {
+                position
+            } else {
+                0
+            },
             has_default_priority: false,
         });
         let mut slots: SmallVec<Slot, 1> = slots.collect();
@@ -131,7 +135,11 @@ impl EntryBuilder {
                 let bytes = u32_at(&self.buf, at + 8).unwrap_or(0);
                 let offer = match self.buf[at] {
                     KIND_CHUNK => self.offer_of_chunk(at, bytes),
-                    _ => Offer { messages: 1, bytes, overhead: overhead::of_op(&self.buf[at..]) },
+                    _ => Offer {
+                        messages: 1,
+                        bytes,
+                        overhead: overhead::of_op(&self.buf[at..]),
+                    },
                 };
                 for i in 0..slots as usize {
                     let place = at + MESSAGE_HEADER + i * 2;

@@ -10,16 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::transfer::{HELD_BACK_MAX, UNCONFIRMED_MAX};
 
-/// The most stored ranges of [`Position::passed`]. A restart repeats the messages that they do not
-/// cover.
-const RANGES_MAX: usize = 500;
+pub(crate) use self::passed::Passed;
+
+mod passed;
 
 /// The offset of a message, and a hash of its id, timestamp, length and first 1,024 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Mark(i64, u64);
 
 impl Mark {
-    fn of(delivery: &Delivery) -> Option<Mark> {
+    pub fn offset(self) -> i64 {
+        self.0
+    }
+
+    pub fn of(delivery: &Delivery) -> Option<Mark> {
         let (properties, body) = (
             PropertiesRef::new(&delivery.content.properties),
             &delivery.content.body,
@@ -73,21 +77,15 @@ pub(crate) struct Position {
     pub last: Option<Mark>,
     /// The source is known to be no stream.
     pub is_queue: bool,
-    /// The first and last offsets of the ranges behind `next` that the destination already has.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub passed: Vec<(i64, i64)>,
+    /// The offsets behind `next` that the destination already has.
+    #[serde(flatten)]
+    pub passed: Passed,
+    /// The last passed message of a remote stream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_passed: Option<Mark>,
 }
 
 impl Position {
-    /// The part that is stored.
-    pub(crate) fn shortened(&self) -> Position {
-        Position {
-            source: self.source.clone(),
-            passed: self.passed.iter().take(RANGES_MAX).copied().collect(),
-            ..*self
-        }
-    }
-
     /// The consumer's arguments that resume at this position.
     pub fn resume(&self, configured: &FieldTable) -> FieldTable {
         let mut arguments = configured.clone();
@@ -111,6 +109,9 @@ pub(crate) struct Offsets {
     open: BTreeMap<u64, Mark>,
     /// The ranges of offsets that were acknowledged ahead of an older message, in ascending order.
     pub passed: Vec<(i64, i64)>,
+    /// The number of messages that have joined those ranges, and the one with the highest offset.
+    pub passes: u64,
+    pub last_passed: Option<Mark>,
     /// The highest delivered offset.
     pub newest: Option<i64>,
     /// A second consumer has started behind `newest`, so a message can come twice.
@@ -137,11 +138,12 @@ impl Offsets {
         if let Some(expected) = self.expected.take() {
             self.is_replaced = mark != expected && mark.0 <= expected.0;
             self.last = Some(expected);
-            if mark != expected {
-                // Nothing shows that the offsets are still those of the same messages.
+            if self.is_replaced {
                 self.passed.clear();
             }
-            return mark == expected;
+            if mark == expected {
+                return true;
+            }
         }
         // Only a new consumer goes back. Messages of a queue can have any offsets in their headers.
         if self.newest >= Some(mark.0) {
@@ -164,9 +166,13 @@ impl Offsets {
 
     /// Records a delivery that was acknowledged ahead of an older one.
     pub fn passed(&mut self, tag: u64) {
-        let Some(Mark(offset, _)) = self.open.remove(&tag) else {
+        let Some(mark @ Mark(offset, _)) = self.open.remove(&tag) else {
             return;
         };
+        self.passes += 1;
+        if self.last_passed.is_none_or(|last| last.0 < offset) {
+            self.last_passed = Some(mark);
+        }
         let at = self.passed.partition_point(|range| range.1 < offset);
         let mut merged = (offset, offset);
         let mut touching = at..at;
