@@ -126,7 +126,7 @@ def test_restarted_shovel_repeats_nothing_of_a_filtered_stream(api, vhost, chann
     """The first message waits, and the moved ones form more ranges than the plain list of a position has."""
     channel.queue_declare("log", durable=True, arguments=STREAM)
     channel.queue_bind("to", "amq.direct", "good")
-    fill(channel, "log", ["late", "good"] * 700)
+    fill(channel.connection.channel(), "log", ["late", "good"] * 700)
     value = {"src_queue": "log", "src_consumer_args": FIRST, "dest_exchange": "amq.direct"}
     value |= {"src_uri": managed.server.url(vhost)} if is_remote else {}
     shovel(api, vhost, **value)

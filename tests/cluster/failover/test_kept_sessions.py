@@ -47,7 +47,7 @@ def check_kept_sessions(nodes):
     assert sessions(first) == {"oldest", "newer", "resumed", "week"}
 
     ctl(last, "set_disk_free_limit", str(shutil.disk_usage(last.data_dir).total))
-    until(lambda: "publishers are blocked" in last.log(), "the disk alarm")
+    until(lambda: any(text in last.log() for text in ("publishers are blocked", "resource alarm")), "the disk alarm")
     # Sweeps run every second, and one that starts during the alarm is the subject.
     time.sleep(2.5)
     held = {row["name"]: row["message_bytes"] for row in rows(last, "list_queues", "name", "message_bytes")}

@@ -33,9 +33,9 @@ def start(node, name, prefetch=1000, **arguments):
     return channel
 
 
-def publish(channel, name, keys, **properties):
+def publish(channel, name, keys, **of_pings):
     for number, key in enumerate(keys):
-        channel.publish(f"{name}.in", key, b"%d" % number, delivery_mode=2, **properties)
+        channel.publish(f"{name}.in", key, b"%d" % number, delivery_mode=2, **(of_pings if key == "ping" else {}))
     confirmed = 0
     while confirmed < len(keys):
         confirmed += channel.settled()

@@ -265,7 +265,8 @@ impl Unrouted {
                 Stage::ByProperties => self.probe(1),
                 Stage::All => {
                     self.sweep_at = Some(now + SWEEP_INTERVAL);
-                    if !self.is_given_back {
+                    // Later messages wait for an exchange's first binding, and would pass these.
+                    if !self.is_given_back || self.unbound.is_some() {
                         self.retried.extend(self.copies.keys());
                     }
                 }
