@@ -50,9 +50,9 @@ def check_kept_sessions(nodes):
     until(lambda: any(text in last.log() for text in ("publishers are blocked", "resource alarm")), "the disk alarm")
     # Sweeps run every second, and one that starts during the alarm is the subject.
     time.sleep(2.5)
-    held = {row["name"]: row["message_bytes"] for row in rows(last, "list_queues", "name", "message_bytes")}
+    held = {row["name"]: row["message_bytes"] for row in rows(first, "list_queues", "name", "message_bytes")}
     assert held["mqtt-subscription-oldestqos1"] == held["mqtt-subscription-newerqos1"] == len(b"kept")
-    ctl(last, "delete_queue", "mqtt-subscription-oldestqos1")
+    ctl(first, "delete_queue", "mqtt-subscription-oldestqos1")
     ctl(last, "set_disk_free_limit", "1MB")
     assert not MqttWire(first, "oldest", DAY, version=4).is_resumed
     newer = MqttWire(first, "newer", DAY, version=4)
