@@ -1,5 +1,6 @@
 //! The connections and tasks that this node has for one peer.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -34,6 +35,8 @@ pub(super) struct Entry {
     pub(super) dialling: Mutex<[Option<JoinHandle<()>>; 3]>,
     /// Incoming connections, indexed like `links`.
     pub(super) served: Mutex<[Option<Served>; 3]>,
+    /// The address from which the peer has last connected.
+    pub(super) source: Mutex<Option<IpAddr>>,
     /// The relay's node id, or zero for a direct link.
     pub(super) through: AtomicU64,
     /// Its build and version range, once it has connected.

@@ -1,6 +1,5 @@
 //! Accepts and authenticates incoming connections, and passes them to their handlers.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::complaints::Complaints;
+use super::handshakes::Handshakes;
 use super::inbound::{Answers, Inbound};
 use super::link::PeerId;
 use super::rejection::may_pass;
@@ -21,54 +21,12 @@ use crate::wire::hello::{Hello, Purpose};
 use crate::wire::sender::FrameSender;
 use crate::wire::{Stream, split};
 
-/// Maximum concurrent handshakes. Further connections are closed.
-pub const HANDSHAKES_MAX: usize = 64;
-/// Maximum concurrent handshakes per address, so that one host cannot lock out the others.
-const HANDSHAKES_PER_ADDRESS_MAX: usize = 32;
 /// The delay after a failed `accept`, as when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(50);
 
-#[derive(Default)]
-struct Handshakes {
-    of: HashMap<IpAddr, usize>,
-    all: usize,
-}
-
-/// A handshake slot, released on drop.
-pub(super) struct Place(Arc<Mutex<Handshakes>>, IpAddr);
-
-impl Place {
-    fn take(handshakes: &Arc<Mutex<Handshakes>>, address: IpAddr) -> Option<Place> {
-        let mut held = handshakes.lock();
-        if held.all >= HANDSHAKES_MAX {
-            return None;
-        }
-        let of = held.of.entry(address).or_default();
-        if *of >= HANDSHAKES_PER_ADDRESS_MAX {
-            return None;
-        }
-        *of += 1;
-        held.all += 1;
-        Some(Place(Arc::clone(handshakes), address))
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut held = self.0.lock();
-        held.all -= 1;
-        if let Some(of) = held.of.get_mut(&self.1) {
-            *of -= 1;
-            if *of == 0 {
-                held.of.remove(&self.1);
-            }
-        }
-    }
-}
-
 /// Accepts connections until the task is aborted.
 pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
-    let handshakes = Arc::new(Mutex::new(Handshakes::default()));
+    let mut handshakes = Handshakes::default();
     let complaints = Arc::new(Mutex::new(Complaints::default()));
     loop {
         let (socket, address) = match listener.accept().await {
@@ -82,22 +40,28 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
                 continue;
             }
         };
-        let Some(place) = Place::take(&handshakes, address.ip()) else {
-            tracing::debug!(%address, "too many handshakes");
-            continue;
-        };
+        let from = address.ip().to_canonical();
+        let displaced = handshakes.add(from, is_of_member(&inner, from));
         let (inner, complaints) = (Arc::clone(&inner), Arc::clone(&complaints));
         leveret_host::spawn(async move {
-            let shaken = timeout(inner.timing.handshake, shake(&inner, socket, place)).await;
+            let shaking = shake(&inner, socket, from, displaced);
+            let shaken = timeout(inner.timing.handshake, shaking).await;
             match shaken.unwrap_or(Err(HandshakeError::TimedOut)) {
-                Ok(connected) => admit(inner, address, connected),
+                Ok(connected) => {
+                    if let Some(entry) = inner.entry(connected.hello.node)
+                        && inner.names_member(&connected.hello)
+                    {
+                        *entry.source.lock() = Some(from);
+                    }
+                    admit(inner, address, connected);
+                }
                 // Peers may dial just before this node learns the member list. They will retry.
                 Err(error @ HandshakeError::Unfit { .. }) if inner.entries.read().is_empty() => {
                     tracing::debug!(%address, "a connection was not taken yet: {error}");
                 }
                 Err(error) => {
                     let (may_pass, error) = (may_pass(&error), error.to_string());
-                    let (from, now) = (address.ip(), Instant::now());
+                    let now = Instant::now();
                     if may_pass && !complaints.lock().has_lasted(from, &error, now) {
                         tracing::debug!(%address, "a connection was not taken: {error}");
                         return;
@@ -115,34 +79,51 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
                 }
             }
         });
+        // A flood of connections must not keep the handshakes from running.
+        tokio::task::yield_now().await;
     }
+}
+
+/// Whether a member is listed at the address, was reached there, or has connected from there.
+fn is_of_member(inner: &Inner, from: IpAddr) -> bool {
+    let entries = inner.entries.read();
+    entries.values().any(|entry| {
+        let host = &entry.peer.address.host;
+        let reached = inner.hosts.lock().get(host).copied();
+        let mut known = [host.parse().ok(), reached, *entry.source.lock()].into_iter();
+        known.any(|address| address.is_some_and(|address| address.to_canonical() == from))
+    })
 }
 
 async fn shake(
     inner: &Inner,
     socket: TcpStream,
-    place: Place,
+    from: IpAddr,
+    displaced: impl Future,
 ) -> Result<Connected, HandshakeError> {
     // The purpose is not known yet. Replies are short, so the default send buffer will do.
     dial::configure(&socket, inner, Purpose::Session)?;
-    shake_over(inner, split(socket), place.1, Some(place)).await
+    shake_over(inner, split(socket), from, displaced).await
 }
 
-/// Runs the accepting side of the handshake. A throttled peer gives up its `place` before it waits,
-/// so that guessers do not fill the places of others.
+/// Runs the accepting side of the handshake. It fails if `displaced` completes before the peer
+/// has sent its proof. From then on the throttle bounds the connections that wait.
 pub(super) async fn shake_over(
     inner: &Inner,
     stream: Stream,
     from: IpAddr,
-    mut place: Option<Place>,
+    displaced: impl Future,
 ) -> Result<Connected, HandshakeError> {
     let me = |hello: &Hello| inner.hello(hello.purpose);
-    let unproved = handshake::receive(stream, &inner.encryption, me).await?;
+    let unproved = tokio::select! {
+        biased;
+        received = handshake::receive(stream, &inner.encryption, me) => received?,
+        _ = displaced => return Err(HandshakeError::Displaced),
+    };
     let source = Source::new(from, inner.names_member(&unproved.hello));
     let turn = inner.throttle.lock().take_turn(source, Instant::now());
     let turn = turn.ok_or(HandshakeError::Throttled)?;
     if !turn.wait.is_zero() {
-        drop(place.take());
         tokio::time::sleep(turn.wait).await;
     }
     let key = unproved.verify(&inner.cookie)?;

@@ -43,6 +43,7 @@ mod entry;
 mod events;
 mod exits;
 mod handlers;
+mod handshakes;
 mod inbound;
 mod link;
 mod listen;
@@ -317,6 +318,7 @@ impl Peers {
                 tasks: Mutex::default(),
                 dialling: Mutex::default(),
                 served: Mutex::default(),
+                source: Mutex::default(),
                 through: AtomicU64::new(0),
                 release: Mutex::default(),
                 measured: Mutex::default(),

@@ -148,7 +148,8 @@ async fn open(inner: &Arc<Inner>, entry: &Entry) -> Result<(), DialError> {
     };
     let address = named.await.map_err(HandshakeError::Stream)?;
     let stream = (outer.read, outer.write);
-    let connected = listen::shake_over(inner, stream, address.ip(), None).await?;
+    let never = std::future::pending::<()>();
+    let connected = listen::shake_over(inner, stream, address.ip(), never).await?;
     if connected.hello.purpose == Purpose::Session {
         tracing::warn!(
             peer = %connected.hello.name,

@@ -81,6 +81,9 @@ pub enum HandshakeError {
         /// The peer's reason.
         reason: String,
     },
+    /// Newer connections have taken the place of this one.
+    #[error("the handshake was still unfinished when too many newer ones had started")]
+    Displaced,
     /// The handshake timed out.
     #[error("the handshake timed out")]
     TimedOut,
