@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from harness.management import DEADLINE_S, q, start
+from harness.scrape import detailed, scrape
 from prometheus_client.parser import text_string_to_metric_families
 
 DASHBOARD = Path(__file__).resolve().parents[2] / "docs" / "grafana" / "leveret.json"
@@ -253,8 +254,8 @@ def test_connections_of_the_broker_itself_have_names_of_their_own(managed, api, 
     found = api.eventually(f"/vhosts/{vhost}/connections", lambda found: len(found) == len(traces) + 2)
     own = {connection["name"] for connection in found}
     assert len(own) == len(found)
-    told = {dict(labels).get("channel") for _, labels in samples(managed, "/per-object")}
-    assert own <= told
+    told = scrape(managed.metrics, detailed("connection_metrics", vhost=vhost))
+    assert len({series.labels["channel"] for series in told if "channel" in series.labels}) == len(found)
     for trace in traces:
         assert api.delete(trace).status == 204
 

@@ -73,7 +73,6 @@ def test_flood_stays_listed_among_many_short_connections(managed, api, vhost, na
     assert counts(found["connections"], "client", "open") == [("flood\ner", True, 60)] + [(None, False, 1)] * 9
     assert counts(api.get(f"/queues/{vhost}/other/activity").json["connections"], "user") == [("guest", 30)]
     assert "\t60\tguest\tflood\\012er\t" in ctl(node, "queue_activity", "-p", name, "q")
-    assert total(scrape(managed.metrics, detailed("queue_publishers", vhost=name)), "leveret_queue_user_messages_published_total", queue="q", user=name) == 30
     own = api.user(name).get(path).json
     assert {entry["user"] for entry in own["users"] + own["connections"]} == {name}
     api.delete(f"/users/{vhost}")

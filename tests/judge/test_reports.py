@@ -179,7 +179,7 @@ def test_names_and_types_of_the_metrics_of_each_endpoint(both):
             leveret=any_of("""
                 process_(open|max)_tcp_sockets process_start_time_seconds uptime_seconds federation_links shovel_(static|dynamic)
                 queue_messages_(expired|dropped|published)_total aggregated/queue_(messages_persistent_bytes|consumer_capacity)
-                channel_prefetch memory_(total|mapped_files)_bytes auth_attempts_detailed_[a-z_]*
+                channel_prefetch memory_(total|mapped_files)_bytes
             """)
         ),
     }

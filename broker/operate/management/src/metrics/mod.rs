@@ -3,6 +3,8 @@
 //! Each node reports only itself, so Prometheus scrapes every node. RabbitMQ's dashboards join all
 //! series with `rabbitmq_identity_info`. Erlang runtime metrics are absent, except those that the
 //! Overview dashboard and the Cluster Operator's alerts need.
+//!
+//! A scrape without a login has no caller, and sees no user name and no client address.
 
 mod accounts;
 mod activity;
@@ -120,20 +122,22 @@ pub(crate) fn pieces(
             queues::stored_bytes(&mut text, &queues, true);
             accounts::queues(&mut text, api, &[]);
             activity::waits(&mut text, api, &[]);
-            activity::publishers(&mut text, api, &[]);
+            if caller.is_some() {
+                activity::publishers(&mut text, api, &[]);
+            }
             streams::lags(&mut text, api, &[]);
-            let all = own_connections(api, &[]);
+            let all = own_connections(api, &[], caller);
             for families in [BYTES, PACKETS] {
                 connections(&mut text, families, &all);
             }
-            let all = own_channels(api, &[]);
+            let all = own_channels(api, &[], caller);
             for families in [channels, publishes, deliveries] {
                 families(&mut text, &all);
             }
         }
         Scope::Detailed => {
             identity(&mut text, api, "detailed");
-            detailed(&mut text, api, query);
+            detailed(&mut text, api, query, caller);
         }
     }
     text.into_pieces()
@@ -228,7 +232,7 @@ fn identity(text: &mut Text, api: &Api, endpoint: &str) {
 }
 
 /// Writes the metrics selected by the repeatable `family=` and `vhost=` parameters.
-fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
+fn detailed(text: &mut Text, api: &Api, query: &[(String, String)], caller: Option<&Caller>) {
     // Ignore repeated values.
     let all = |name: &str| -> BTreeSet<&str> {
         let named = query.iter().filter(|(key, _)| key == name);
@@ -250,11 +254,11 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
         false => Vec::new(),
     };
     let of_connections = match wants("connection_") {
-        true => own_connections(api, &vhosts),
+        true => own_connections(api, &vhosts, caller),
         false => Vec::new(),
     };
     let of_channels = match wants("channel_") {
-        true => own_channels(api, &vhosts),
+        true => own_channels(api, &vhosts, caller),
         false => Vec::new(),
     };
     let wants_triples = wants("channel_queue_exchange_metrics");
@@ -273,7 +277,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "queue_message_account" => accounts::queues(text, api, &vhosts),
             "queue_message_age" => ages::write(text, api, &queues, true),
             "queue_wait" => activity::waits(text, api, &vhosts),
-            "queue_publishers" => activity::publishers(text, api, &vhosts),
+            "queue_publishers" if caller.is_some() => activity::publishers(text, api, &vhosts),
             "stream_consumer_metrics" => streams::lags(text, api, &vhosts),
             "queue_metrics" => {
                 each(text, FINE, &queues);
@@ -285,7 +289,9 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             }
             "queue_delivery_metrics" => queues::each_deliveries(text, &queues),
             "channel_queue_exchange_metrics" => rates::routed_of_channels(text, api, &of_exchanges),
-            "auth_attempt_detailed_metrics" => node::logins_by_source(text, api),
+            "auth_attempt_detailed_metrics" if caller.is_some() => {
+                node::logins_by_source(text, api)
+            }
             "queue_exchange_metrics" => rates::routed(text, api, &of_exchanges),
             "exchange_metrics" => rates::publishes(text, &of_exchanges),
             "connection_coarse_metrics" => connections(text, BYTES, &of_connections),
@@ -318,7 +324,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
                     vhost.binding_count(name)
                 });
             }
-            // Families of the Erlang runtime, and ones that are not known.
+            // Families of the Erlang runtime, those that need a login, and unknown ones.
             _ => {}
         }
     }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use leveret_stats::{ChannelReport, Channels, ConnectionReport, Numbers};
+use leveret_stats::{ChannelReport, Channels, ConnectionReport, Numbers, pid};
 
 use super::text::{Text, labels};
 use crate::api::Api;
+use crate::login::Caller;
 use crate::subjects::Reach;
 
 /// A family of series: name, kind, help, value.
@@ -87,10 +88,20 @@ pub(super) const PACKETS: &[Family<ConnectionReport>] = &[
     ),
 ];
 
-/// The connections of this node.
-pub(super) fn own_connections(api: &Api, vhosts: &[&str]) -> Vec<ConnectionReport> {
+/// The connections of this node. A connection's name has its client's address, so without a
+/// `caller` its pid takes the name's place.
+pub(super) fn own_connections(
+    api: &Api,
+    vhosts: &[&str],
+    caller: Option<&Caller>,
+) -> Vec<ConnectionReport> {
     let mut all = api.connections.list(Reach::Here, None);
     all.retain(|c| vhosts.is_empty() || vhosts.contains(&c.vhost.as_str()));
+    if caller.is_none() {
+        for connection in &mut all {
+            connection.name = pid(&connection.node, connection.id, 0);
+        }
+    }
     all
 }
 
@@ -197,10 +208,20 @@ fn counted<'a>(
     text.table(heads, rows);
 }
 
-/// The channels of this node.
-pub(super) fn own_channels(api: &Api, vhosts: &[&str]) -> Vec<ChannelReport> {
+/// The channels of this node, whose connections are named as in [`own_connections`].
+pub(super) fn own_channels(
+    api: &Api,
+    vhosts: &[&str],
+    caller: Option<&Caller>,
+) -> Vec<ChannelReport> {
     let mut all = api.connections.channels(Reach::Here, Channels::All, None);
     all.retain(|c| vhosts.is_empty() || vhosts.contains(&c.vhost.as_str()));
+    if caller.is_none() {
+        for channel in &mut all {
+            let named = channel.connection_id.map(|id| pid(&channel.node, id, 0));
+            channel.connection = named.unwrap_or_default();
+        }
+    }
     all
 }
 

@@ -80,7 +80,7 @@ pub(super) fn write(
     objects::summed(text, rates::PUBLISHES, &stats);
     objects::summed(text, queues::DELIVERIES, &stats);
     objects::summed(text, rates::ROUTED, &[node.routed]);
-    let connections = objects::own_connections(api, &[]);
+    let connections = objects::own_connections(api, &[], None);
     for families in [BYTES, PACKETS] {
         sums(text, &totals, families, &connections);
     }
