@@ -5,6 +5,7 @@ import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
+from data_files import OLDEST_SERVED
 from harness.paths import ROOT, TARGET
 
 
@@ -50,6 +51,9 @@ RELEASES = (
     Release("0.4.0", "f5272a5a", 7, "LEVERET_TEST_BINARY_0_4_0"),
     Release("0.5.0", "0ec00282", 8, "LEVERET_TEST_BINARY_0_5_0"),
     Release("0.6.0", "048ddac6", 9, "LEVERET_TEST_BINARY_0_6_0"),
+    Release("0.7.0", "b3758999", 10, "LEVERET_TEST_BINARY_0_7_0"),
 )
 # The release from which a rolling upgrade starts.
 PREVIOUS = RELEASES[-1]
+# The oldest release beside which a node runs.
+OLDEST_PEER = next(release for release in RELEASES if release.version == OLDEST_SERVED)

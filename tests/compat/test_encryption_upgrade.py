@@ -1,4 +1,4 @@
-"""A rolling upgrade from the previous release turns on the encryption between nodes."""
+"""A rolling upgrade from release 0.6.0 turns on the encryption between nodes."""
 
 import os
 import subprocess
@@ -9,10 +9,16 @@ import upgrade_steps
 from harness.authority import Authority
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of
 from harness.wiretap import wiretap
-from test_rolling_upgrade import closing, new, old, restart_with, until  # noqa: F401
+from previous_release import OLDEST_PEER
+from test_rolling_upgrade import closing, new, restart_with, until  # noqa: F401
 
 # ruff: noqa: F811
 pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
+
+
+@pytest.fixture
+def old():
+    return str(OLDEST_PEER.binary())
 
 
 def replicate(cluster, body):
@@ -39,7 +45,7 @@ def test_upgraded_nodes_encrypt_at_once_and_refuse_plain_peers_after_the_finaliz
         assert "guest" in command_with_cookie(new)
         for node in first, second:
             restart_with(node, new)
-        assert tap.has_seen(replicate(cluster, b"for the previous release"))
+        assert tap.has_seen(replicate(cluster, b"for the old release"))
         assert "guest" in command_with_cookie(old) and "TLS: not required until" in ctl(first, "status")
         restart_with(third, new)
         assert not tap.has_seen(replicate(cluster, b"before the finalize"))
@@ -57,7 +63,7 @@ def test_upgraded_nodes_encrypt_at_once_and_refuse_plain_peers_after_the_finaliz
         until(lambda: "plain connections are refused" in first.log(), "the node logs the refusal")
 
 
-def test_nodes_with_certificates_connect_to_the_previous_release(old, new, tmp_path, closing):
+def test_nodes_with_certificates_connect_to_the_old_release(old, new, tmp_path, closing):
     authority = Authority(tmp_path / "authority", "between nodes")
     files = zip(("cacertfile", "certfile", "keyfile"), (authority.pem, *authority.server()), strict=True)
     cluster = closing(Cluster(old, tmp_path, **{f"cluster.ssl_options.{name}": path for name, path in files})).start()

@@ -1,9 +1,9 @@
-"""Federation links to an upstream broker of the previous release."""
+"""Federation links to an upstream broker of release 0.6.0."""
 
 import pytest
 from harness.federation import channel_to, federate
 from harness.management import start
-from previous_release import PREVIOUS
+from previous_release import OLDEST_PEER
 
 # The test may have to build the release.
 pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
 def test_link_polls_an_auto_delete_queue_of_a_broker_that_would_end_it(launch):
     up = launch("up")
-    up.binary = str(PREVIOUS.binary())
+    up.binary = str(OLDEST_PEER.binary())
     down = start(launch, "down")
     with up.start(), down.server:
         upstream, downstream = channel_to(up.url()), channel_to(down.server.url())

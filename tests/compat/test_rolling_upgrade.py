@@ -366,8 +366,8 @@ def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, clos
     joiner = cluster.add()
     joiner.binary = old
     joiner.start(wait=False)
-    refusal = f"{name_of(joiner)} is not accepted: plain connections are refused"
-    until(lambda: refusal in first.log(), "the node is refused")
+    refusal = f"the cluster requires version {NEWEST}, and the newest version of {name_of(joiner)} is {PREVIOUS.version}"
+    until(lambda: refusal in first.log() + joiner.log(), "the node is refused")
     joiner.kill()
     assert len(status(first)["disk_nodes"]) == 3
 
@@ -381,7 +381,7 @@ def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, clos
 
 
 def test_upgrade_under_ordinary_traffic_leaves_no_warning_and_no_finding(old, new, closing, tmp_path):
-    """The previous release warns of planned stops, so a node's log counts from its upgrade on."""
+    """A node's log counts from its upgrade on."""
     cluster = closing(Cluster(old, tmp_path / "cluster")).start()
     with traffic(cluster.nodes, tmp_path) as clients, contextlib.ExitStack() as upgraded:
         for node in cluster.nodes:

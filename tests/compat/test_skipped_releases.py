@@ -10,7 +10,7 @@ from harness.certificates import greeter
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status
 from harness.federation import until
 from harness.servers import StartFailed
-from previous_release import PREVIOUS, RELEASES
+from previous_release import OLDEST_PEER, RELEASES
 from stored_data import BOOT_ID, Nodes
 from support import count, wait_count
 from test_migration import NOT_FINALIZED, OLD_RELEASE, check_exits_unchanged
@@ -64,8 +64,8 @@ def test_cluster_is_upgraded_only_with_all_nodes_stopped(release, new, tmp_path)
         with pytest.raises(StartFailed, match=f"format {OLDEST_SERVED}, this version of leveret reads format 1|the data is at version {OLDEST_SERVED}, and"):
             third.start()
         assert contents(third) == before
-        # The migration's version is that of the previous release.
-        for binary in PREVIOUS.binary(), new:
+        # The migration's version is that of 0.6.0.
+        for binary in OLDEST_PEER.binary(), new:
             third.kill()
             third.binary = str(binary)
             third.start()
@@ -75,10 +75,10 @@ def test_cluster_is_upgraded_only_with_all_nodes_stopped(release, new, tmp_path)
         assert nodes.connect(2).channel().bodies("q") == [b"kept"]
 
 
-def test_previous_release_must_be_finalized_first(new, tmp_path):
+def test_oldest_peer_must_be_finalized_first(new, tmp_path):
     with closing(Nodes(str(OLDER[-1].binary()), tmp_path / "nodes", 3, BOOT_ID)) as nodes:
         nodes.start()
-        restart_all(nodes, PREVIOUS.binary())
+        restart_all(nodes, OLDEST_PEER.binary())
         first, second, _ = nodes.nodes
         check_refused(first, new, NOT_FINALIZED, tmp_path / "empty")
         assert status(second)["versions"][name_of(second)]["data_version"] == OLDER[-1].version

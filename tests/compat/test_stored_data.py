@@ -29,6 +29,7 @@ import stored_rabbitmq_43
 import stored_restore
 import stored_routing_keys
 import stored_streams
+import stored_stuck
 from data_files import OLDEST_SERVED, data_version
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
@@ -40,7 +41,7 @@ from write_placeholder import body
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members", "v6-0.3.0", "v7", "v7-keys", "v7-0.4.0", "v8", "v8-0.5.0", "v9", "v9-0.6.0", "v10"]
+VERSIONS = sorted(file.parent.name for file in DATA.glob("*/standalone-stopped.json"))
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -262,6 +263,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     stored_routing_keys.check(nodes, expected.get("hidden_routing_keys", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_kept.check(nodes, expected.get("kept_messages", []))
+    stored_stuck.check(nodes, expected.get("stuck_messages", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     stored_rabbitmq_43.check(nodes, expected.get("rabbitmq_43_queues", []))
     if "deduplication_keys" in expected:
@@ -284,7 +286,19 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     channel.wire.close()
 
 
-@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0", "v9-0.6.0"])
+@pytest.mark.parametrize("fixture", ["standalone-killed", "cluster-stopped"])
+def test_stuck_messages_of_release_0_7_0_outlast_the_finalize(unpack, fixture):
+    nodes, expected = unpack("v10-0.7.0", fixture, False)
+    nodes.start()
+    nodes.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"])
+    ctl(nodes.nodes[0], "finalize_upgrade")
+    nodes.kill()
+    nodes.start()
+    stored_stuck.check(nodes, expected["stuck_messages"])
+    assert len(nodes.nodes) == 1 or equal_mirrors(nodes.nodes)
+
+
+@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0", "v9-0.6.0", "v10-0.7.0"])
 def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path, version):
     binary, file = pytestconfig.getoption("--binary"), tmp_path / "backup"
     expected = json.loads((DATA / version / "standalone-stopped.json").read_text())

@@ -2,6 +2,8 @@
 
     PYTHONPATH=tests:tests/spec python tests/compat/write_stored_data.py BINARY tests/compat/data/vN
 
+The tests find the new folder by themselves. Add its row to the table in storage/FORMAT.md.
+
 Each fixture is NAME.tar.xz (the data folders) and NAME.json (what they must hold), and the stopped standalone node
 also gives a backup file. The nodes run
 twice, after a short start with RabbitMQ 4's behaviour, which the second run has too. The first run ends in checkpoints, after segments were reclaimed. The second run writes no
@@ -40,6 +42,7 @@ import stored_rabbitmq_43
 import stored_restore
 import stored_routing_keys
 import stored_streams
+import stored_stuck
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -388,6 +391,7 @@ class Writer:
             self.model["non-durable"].clear()
 
     def second_run(self) -> None:
+        stored_stuck.write_ended(self.nodes, KEYS[0])
         self.connect(1)
         self.second_definitions()
         self.federation(2)
@@ -399,6 +403,7 @@ class Writer:
         stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_kept.write(self.nodes, KEYS[1])
+        stored_stuck.write(self.nodes, KEYS[1])
         stored_routing_keys.write(self.nodes, KEYS[1])
         stored_restore.write(self.nodes)
         stored_calls.write(self.nodes, KEYS[1])
@@ -448,6 +453,7 @@ class Writer:
             "histories": KEYS,
             "paused_queues": KEYS,
             "kept_messages": KEYS,
+            "stuck_messages": KEYS,
             "call_views": KEYS,
             "bounded_queues": [] if self.clustered else KEYS,
             "queues_with_notes": KEYS,
@@ -500,6 +506,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_kept.write(nodes, KEYS[0])
+        stored_stuck.write(nodes, KEYS[0])
         stored_routing_keys.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
         if count == 1:

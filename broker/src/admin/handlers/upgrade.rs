@@ -125,9 +125,12 @@ pub fn enable_feature_flag(node: &Node, request: &Request) -> Result {
     if is_all && !versions.finalize_due && versions.cluster_version < versions.newest_version {
         return Ok(Output::Message(versions.upgrade_status).into());
     }
-    if is_all || versions.flags().any(|(flag, _)| flag == name) {
+    let flag = versions.flags().find(|(flag, _)| flag == name);
+    let state = flag.map(|(_, state)| state);
+    // A script may still enable the flag of an earlier release.
+    if is_all || state == Some("disabled") {
         finalize(node)?;
-    } else if !fixed_flags(node).iter().any(|(flag, _)| *flag == name) {
+    } else if state.is_none() && !fixed_flags(node).iter().any(|(flag, _)| *flag == name) {
         let text = format!("This feature flag is not supported by node {}", node.name());
         return Err(Failure::new(exit::USAGE, text));
     }

@@ -33,9 +33,11 @@ pub fn enable_feature_flag(call: &Call) -> Result {
     let versions = cluster.versions();
     let fixed = call.api.node.feature_flags();
     let is_all = name == "all";
-    if (is_all && versions.finalize_due) || versions.flags().any(|(flag, _)| flag == name) {
+    let flag = versions.flags().find(|(flag, _)| flag == name);
+    let state = flag.map(|(_, state)| state);
+    if (is_all && versions.finalize_due) || state == Some("disabled") {
         cluster.finalize_upgrade().map_err(Failure::bad_request)?;
-    } else if !is_all && !fixed.iter().any(|(flag, _)| *flag == name) {
+    } else if !is_all && state.is_none() && !fixed.iter().any(|(flag, _)| *flag == name) {
         return Err(Failure::bad_request("unsupported"));
     }
     Ok(Reply::Done)
