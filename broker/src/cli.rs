@@ -328,7 +328,7 @@ fn run(
     if let Some(port) = port {
         set_port(&mut loaded, port)?;
     }
-    crate::data_location::check_package_dir(&loaded.node.data_dir)?;
+    crate::data_location::check_given_dir(&loaded.node.data_dir)?;
     crate::server::run_loaded_as(loaded, ephemeral)
 }
 

@@ -1,8 +1,9 @@
-//! Keeps a node from starting empty beside its data.
+//! Keeps a node from starting empty beside its own data, or beside those of RabbitMQ.
 //!
 //! The default data directory depends on the node's name, on the package and on the image's
 //! volumes, which all change without a thought for the data. So a start that finds no used store looks
-//! in the other default places first. A directory that the operator has named is used as it is.
+//! in the other default places first. In a directory that the operator has named, it looks only
+//! there.
 
 #![allow(clippy::disallowed_methods, reason = "only in a real process")]
 
@@ -17,6 +18,8 @@ use leveret_node::is_unused_store;
 pub(crate) const PACKAGE_DIR: &str = "var/lib/leveret";
 /// The home of `rabbitmq-server`, and the image's other volume.
 const RABBITMQ_DIR: &str = "var/lib/rabbitmq";
+/// The volume of Bitnami's image.
+const BITNAMI_DIR: &str = "bitnami/rabbitmq";
 /// The files of RabbitMQ's own stores, which must stay where RabbitMQ looks for them.
 const RABBITMQ_FILES: &[&str] = &[
     "schema.DAT",
@@ -37,20 +40,55 @@ fn is_established(dir: &Path) -> bool {
     !matches!(dir.join("journal").try_exists(), Ok(false))
 }
 
-/// The directories with a used store in the default places and in `base`, as far as they `count`. A
-/// volume may have moved from one of these places to another. There are none if `own` is used.
-fn stores(own: &Path, base: Option<&Path>, count: impl Fn(&Path) -> bool) -> BTreeSet<PathBuf> {
-    let volumes = [PACKAGE_DIR, RABBITMQ_DIR].map(system_dir);
+fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+/// The directories that may have data in the default places and in `base`. A volume may have moved
+/// from one of these places to another.
+fn default_places(base: Option<&Path>) -> Vec<PathBuf> {
+    let volumes = [PACKAGE_DIR, RABBITMQ_DIR, BITNAMI_DIR].map(system_dir);
     let mut bases = Vec::from_iter(volumes.iter().map(|volume| volume.join("mnesia")));
     bases.extend(base.map(Path::to_owned));
-    let entries = bases.iter().flat_map(fs::read_dir).flatten().flatten();
-    let nodes = Vec::from_iter(entries.map(|entry| entry.path()));
-    let dirs = volumes.into_iter().chain(bases).chain(nodes);
+    let nodes = Vec::from_iter(bases.iter().flat_map(|base| children(base)));
+    volumes.into_iter().chain(bases).chain(nodes).collect()
+}
+
+fn is_used(dir: &Path) -> bool {
+    is_established(dir) && !is_unused_store(dir)
+}
+
+fn has_rabbitmq_files(dir: &Path) -> bool {
+    RABBITMQ_FILES.iter().any(|name| dir.join(name).exists())
+}
+
+/// Fails if `own` is unused, and RabbitMQ has data in it, in a node's directory below it, or in one
+/// of `places`.
+fn check_for_rabbitmq(own: &Path, places: Vec<PathBuf>) -> Result<(), String> {
+    let below = children(own).chain(children(&own.join("mnesia")));
+    let nodes = below.filter(|dir| name_and_host(dir).is_some());
+    let all = nodes.chain([own.to_owned()]).chain(places);
+    // A directory in which Leveret has been used belongs to Leveret.
+    let found = BTreeSet::from_iter(all.filter(|dir| has_rabbitmq_files(dir) && !is_used(dir)));
+    if found.is_empty() || is_used(own) {
+        return Ok(());
+    }
+    let advice = "They are RabbitMQ's data, which Leveret cannot read. To keep the users and \
+        messages, start RabbitMQ on them, and run `leveret migrate` to a node with another volume or \
+        data directory. To start empty, move them out of their parent directory";
+    Err(refusal(own, &found, advice))
+}
+
+/// The directories with a used store in the default places and in `base`, as far as they `count`.
+/// There are none if `own` is used.
+fn stores(own: &Path, base: Option<&Path>, count: impl Fn(&Path) -> bool) -> BTreeSet<PathBuf> {
+    let dirs = default_places(base).into_iter();
     let mut found = BTreeSet::from_iter(
         dirs.filter(|dir| dir != own && reset::has_store(dir).unwrap_or(false)),
     );
     // Reading a store takes time, so an ordinary start reads none.
-    if found.is_empty() || is_established(own) && !is_unused_store(own) {
+    if found.is_empty() || is_used(own) {
         return BTreeSet::new();
     }
     found.retain(|dir| count(dir) && !is_unused_store(dir));
@@ -71,14 +109,16 @@ fn refusal(dir: &Path, found: &BTreeSet<PathBuf>, advice: &str) -> String {
     )
 }
 
-/// Checks the data directory of `leveret server`, if it is that of the package and the image.
+/// Checks a data directory that is named in the settings. Only that of the package and the image is
+/// compared with the other default places.
 ///
 /// # Errors
-/// The directory is empty, and another default place has data.
-pub(crate) fn check_package_dir(dir: &Path) -> Result<(), String> {
+/// The directory is empty, and there are data beside it.
+pub(crate) fn check_given_dir(dir: &Path) -> Result<(), String> {
     if dir != system_dir(PACKAGE_DIR) {
-        return Ok(());
+        return check_for_rabbitmq(dir, Vec::new());
     }
+    check_for_rabbitmq(dir, default_places(None))?;
     let found = stores(dir, None, |other| !is_in_use(other));
     if found.is_empty() {
         return Ok(());
@@ -103,7 +143,7 @@ pub(crate) fn prepare_named_dir(dir: &Path) -> Result<Option<String>, String> {
         differs_in_host(other, dir) || !is_neighbour
     });
     let Some(old) = found.first() else {
-        return Ok(None);
+        return check_for_rabbitmq(dir, default_places(dir.parent())).map(|()| None);
     };
     let mut advice = "To use them, give the node its earlier host name or RABBITMQ_NODENAME, or \
         name their directory in RABBITMQ_MNESIA_DIR. To start empty, move them to another place, \
@@ -144,7 +184,7 @@ fn may_take_over(old: &Path, new: &Path) -> bool {
         && !is_in_use(old)
         // A member's peers know it by its name.
         && !old.join("cluster/identity").exists()
-        && !RABBITMQ_FILES.iter().any(|name| old.join(name).exists())
+        && !has_rabbitmq_files(old)
 }
 
 fn rename_durably(old: &Path, new: &Path) -> std::io::Result<()> {

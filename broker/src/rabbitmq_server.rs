@@ -55,7 +55,7 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
         let moved = crate::data_location::prepare_named_dir(dir)?;
         config.warnings.extend(moved);
     } else {
-        crate::data_location::check_package_dir(dir)?;
+        crate::data_location::check_given_dir(dir)?;
     }
     if detached {
         return detach();
@@ -215,6 +215,7 @@ fn settings(
             Files::Leave => environment.cookie_file(),
         }
     {
+        environment.check_setcookie()?;
         set("cluster.cookie_file", shown(cookie));
     }
     // `LEVERET_DATA_DIR` takes precedence, as in `leveret server`, because the CLI looks there

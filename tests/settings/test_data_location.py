@@ -134,3 +134,18 @@ def test_node_that_a_package_has_only_started_leaves_no_data(host):
     assert (host.root / MNESIA / "rabbit@first/journal").is_dir()
     # Only the journal of the killed node has its queue.
     assert f"there are data in {host.root / MNESIA}/rabbit@second." in host.refusal(SERVER, "hare@second")
+
+
+def test_node_does_not_start_empty_beside_the_data_of_rabbitmq(host):
+    data = host.root / MNESIA / "rabbit@first"
+    (data / "msg_stores").mkdir(parents=True)
+    starts = [(ENTRY_POINT, "rabbit@first", {}), (ENTRY_POINT, "rabbit@second", {}), (host.leveret_server, "", {})]
+    starts += [(SERVER, "hare@first", {"RABBITMQ_MNESIA_DIR": str(named)}) for named in (data, data.parent, data.parent.parent)]
+    for command, name, variables in starts:
+        log = host.refusal(command, name, **variables)
+        assert f"there are data in {data}. They are RabbitMQ's data" in log
+    assert [path.name for path in data.iterdir()] == ["msg_stores"]
+    # A directory that is named elsewhere serves a migration, and a node that has data is not empty.
+    assert host.count(SERVER, RABBITMQ_MNESIA_DIR=str(host.root / "new")) == 0
+    (host.root / "new").rename(data.parent / "rabbit@second")
+    assert host.count(ENTRY_POINT, "rabbit@second") == 0

@@ -6,7 +6,9 @@ import socket
 import subprocess
 
 import pytest
+import websocket
 from harness.any_client import Mqtt
+from harness.certificates import replace
 from harness.cluster import ctl
 from harness.management import DEADLINE_S
 from harness.options import address
@@ -28,6 +30,7 @@ def node(launch):
         "password_hashing_module": SHA512,
         "mqtt.ignore_colons_in_username": "true",
         "stomp.trailing_lf": "false",
+        "web_stomp.hsts.policy": "max-age=60",
     }
     node = start_with_protocols(launch, settings)
     with node.server:
@@ -96,6 +99,12 @@ def test_stomp_frame_ends_without_a_line_feed(node):
         assert reader.read().endswith(b"\0RECEIPT\nreceipt-id:r\n\n\0")
 
 
+def test_websocket_has_the_hsts_header(node):
+    client = websocket.create_connection(f"ws://127.0.0.1:{node.server.ports['web_stomp']}/ws")
+    assert client.getheaders()["strict-transport-security"] == "max-age=60"
+    client.shutdown()
+
+
 @pytest.fixture
 def check(pytestconfig, tmp_path):
     """Runs `config check` as for `rabbitmq-server`, and returns the sections of its report."""
@@ -137,6 +146,36 @@ def check(pytestconfig, tmp_path):
 def test_ignored_setting_is_a_warning_with_its_consequence(check, given, warning):
     given = {f"RABBITMQ_{name}" if name.isupper() else name: value for name, value in given.items()}
     assert warning in check(**given)["Warnings"]
+
+
+@pytest.mark.parametrize(("given", "name"), [
+    ({"conf": "ssl_options.cacerts.1 = a"}, "ssl_options.cacerts.1"),
+    ({"conf": "amqp10_client.ssl_options.cacertfile = /"}, "amqp10_client.ssl_options.cacertfile"),
+    ({"advanced": "[{amqp10_client, [{ssl_options, [{verify_fun, {m, f}}]}]}]."}, "verify_fun"),
+    ({"advanced": "[{kernel, [{inet_dist_listen_options, [{ip, {127,0,0,1}}]}]}]."}, "inet_dist_listen_options"),
+    ({"advanced": '[{rabbit, [{tcp_listen_options, [{bind_to_device, <<"lo">>}]}]}].'}, "bind_to_device"),
+    ({"RABBITMQ_DEFAULT_PASS_FILE": "/secret"}, "RABBITMQ_DEFAULT_PASS_FILE"),
+    ({"RABBITMQ_SSL_VERIFY": "verify_peer"}, "RABBITMQ_SSL_VERIFY"),
+    ({"ERL_FLAGS": "-proto_dist inet_tls"}, "-proto_dist"),
+    ({"RABBITMQ_SERVER_START_ARGS": "-setcookie rose"}, "-setcookie"),
+])
+def test_restriction_that_cannot_be_followed_stops_the_start_with_its_name(check, capfd, tmp_path, given, name):
+    (tmp_path / "var/lib/rabbitmq").mkdir(parents=True)
+    replace(tmp_path / "var/lib/rabbitmq/.erlang.cookie", "tulip")
+    with pytest.raises(subprocess.CalledProcessError) as refusal:
+        check(**given)
+    assert name in refusal.value.output + capfd.readouterr().err
+
+
+def test_variables_of_erl_restrict_and_a_retired_one_yields_to_its_key(check):
+    report = check("default_pass = tulip", ERL_AFLAGS="-rabbit loopback_users [ann]", RABBITMQ_DEFAULT_PASS_FILE="/secret")
+    assert "loopback_users.ann = true" in report["Settings"]
+
+
+def test_certificate_of_an_http_service_replaces_its_default_port(check, authority):
+    certificate, key = authority.server()
+    conf = "".join(f"{family}.ssl.certfile = {certificate}\n{family}.ssl.keyfile = {key}\n" for family in ("management", "prometheus"))
+    assert re.findall(r"156\d\d", check(conf)["Listeners"]) == ["15671", "15691"]
 
 
 @pytest.mark.parametrize(("key", "rest"), [

@@ -75,6 +75,34 @@ def test_hand_made_certificates_are_still_checked(dial, authority, other_authori
         assert "not marked as a CA" in dial(version_1(authority, HOST, issuer=no_ca))
 
 
+def test_limits_in_a_uri_are_obeyed(dial, leveret, authority):
+    server, old = authority.server(), {"newest": ssl.TLSVersion.TLSv1_2}
+    assert dial(server, "versions=tlsv1.2,tlsv1.3&depth=0", **old) == SENT
+    assert "TLS" in dial(server, "versions=tlsv1.3", **old)
+    assert "TLS" in dial(server, "ciphers=ECDHE-RSA-AES256-GCM-SHA384", **old)
+    assert "`versions` names no version" in dial(server, "versions=tlsv1.1")
+    assert "has no revocation list" in dial(server, "crl_check=true")
+    below_a_team = version_1(authority, HOST, issuer=authority.sign("/CN=team", "basicConstraints=CA:TRUE"))
+    assert dial(below_a_team, "depth=1") == SENT != dial(below_a_team, "depth=0")
+    with greeter(server) as (uri, calls):
+        done = leveret("declare", "q", "--url", f"{uri.replace('amqps', 'amqp')}?cacertfile={authority.pem}")
+    assert "`cacertfile` asks for TLS" in done.stderr and not calls
+
+
+def test_syslog_and_backend_obey_their_tls_versions(launch, authority):
+    with greeter(authority.server(), newest=ssl.TLSVersion.TLSv1_2) as (uri, calls):
+        port = uri.rpartition(":")[2]
+        settings = {"auth_backends.1": "internal", "auth_backends.2": "http", "auth_http.user_path": f"https://{HOST}:{port}/"}
+        settings |= {"log.syslog": "true", "log.syslog.transport": "tls", "log.syslog.protocol": "rfc5424", "log.syslog.host": HOST, "log.syslog.port": port}
+        for client in "auth_http", "log.syslog":
+            settings |= {f"{client}.ssl_options.cacertfile": authority.pem, f"{client}.ssl_options.versions.1": "tlsv1.3"}
+        node = management.start(launch, "limited", **settings)
+        with node.server:
+            assert node.api.user("ann", PASSWORD).get("/whoami").status != 200
+            assert "ProtocolVersion" in ctl(node.server, "list_auth_backends")
+            until(lambda: any("syslog" in line and "ProtocolVersion" in line for line in node.server.log().splitlines()), "syslog fails too")
+
+
 def test_name_constraints_apply_to_a_common_name(dial, authority):
     issuer = authority.sign("/CN=team", "basicConstraints=CA:TRUE\nnameConstraints=permitted;DNS:team.example")
     assert dial(version_1(authority, "a.team.example", issuer=issuer), "server_name_indication=a.team.example") == SENT

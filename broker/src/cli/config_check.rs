@@ -28,7 +28,6 @@ use leveret_topology::Compatibility;
 use super::node_files;
 use super::system_user::SystemUser;
 use crate::data_location::{PACKAGE_DIR, system_dir};
-use crate::logging::syslog::tls_options;
 use crate::server::discovery;
 
 /// Prefixes of ignored settings that are only labels. Reports show them.
@@ -396,7 +395,7 @@ fn unusable_files(config: &Config) -> Vec<String> {
     let server = &config.log.syslog_server;
     if config.log.syslog.is_on
         && server.transport == SyslogTransport::Tls
-        && let Err(error) = Connector::load_blocking(&tls_options(server))
+        && let Err(error) = Connector::load_blocking(&(&server.tls).into())
     {
         lines.push(format!("the log will not reach syslog: {error}"));
     }

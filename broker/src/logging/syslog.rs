@@ -82,19 +82,6 @@ impl Syslog {
     }
 }
 
-/// The options of a connection to a server with TLS.
-pub(crate) fn tls_options(server: &SyslogServer) -> TlsOptions {
-    let given = server.tls.clone();
-    TlsOptions {
-        ca_file: given.cacertfile,
-        cert_file: given.certfile,
-        key_file: given.keyfile,
-        key_password: given.files.password,
-        verify: given.verify,
-        server_name: None,
-    }
-}
-
 /// The writer of one line.
 pub(super) struct Line<'a>(&'a Syslog, Level);
 
@@ -180,7 +167,7 @@ impl Connection {
         if server.transport == SyslogTransport::Tcp {
             return Ok(Connection::Stream(Box::new(stream)));
         }
-        let stream = tls::connect(stream, &server.host, &tls_options(server)).await;
+        let stream = tls::connect(stream, &server.host, &TlsOptions::from(&server.tls)).await;
         Ok(Connection::Stream(Box::new(
             stream.map_err(io::Error::other)?,
         )))

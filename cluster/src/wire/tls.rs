@@ -152,13 +152,7 @@ fn configs(files: &Files, host: Option<String>, policy: &TlsPolicy) -> Result<Co
                 .extend(all.filter(|suite| suite.tls13().is_some()));
         }
     }
-    let mut versions = rustls::ALL_VERSIONS.to_vec();
-    versions.retain(|version| {
-        provider
-            .cipher_suites
-            .iter()
-            .any(|it| it.version() == *version)
-    });
+    let versions = leveret_tls::versions(&provider);
     let provider = Arc::new(provider);
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions)

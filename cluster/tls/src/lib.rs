@@ -44,3 +44,14 @@ pub use watch::{Loaded, Status, Watched, leave_sighup_to_program, poll_at_least_
 pub fn provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::aws_lc_rs::default_provider()
 }
+
+/// The versions for which `provider` has a cipher suite. Another one would be negotiated and then
+/// fail.
+pub fn versions(
+    provider: &rustls::crypto::CryptoProvider,
+) -> Vec<&'static rustls::SupportedProtocolVersion> {
+    let suites = &provider.cipher_suites;
+    let mut versions = rustls::ALL_VERSIONS.to_vec();
+    versions.retain(|version| suites.iter().any(|suite| suite.version() == *version));
+    versions
+}

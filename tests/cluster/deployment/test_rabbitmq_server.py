@@ -245,9 +245,6 @@ def test_one_node_that_goes_on_without_its_console(host):
     one = host("one", RABBITMQ_NODENAME=node, RABBITMQ_ERLANG_COOKIE=COOKIE, RABBITMQ_NODE_IP_ADDRESS="127.0.0.1")
     one.environment |= {"RABBITMQ_NODE_PORT": str(port), "RABBITMQ_DIST_PORT": str(cluster)}
     (one.etc / "rabbitmq-env.conf").write_text('SERVER_ADDITIONAL_ERL_ARGS="+S 1:1"\n')
-    of_rabbitmq = one.home / "mnesia" / node / "schema.DAT"
-    of_rabbitmq.parent.mkdir(parents=True)
-    of_rabbitmq.write_text("what RabbitMQ left")
     (one.etc / "conf.d").mkdir()
     quiet = "management.tcp = none\nprometheus.tcp = none\n"
     (one.etc / "conf.d/10-more.conf").write_text(f"{quiet}cluster_formation.peer_discovery_backend = rabbit_peer_discovery_k8s\n")
@@ -262,8 +259,7 @@ def test_one_node_that_goes_on_without_its_console(host):
         # A second one leaves the first one's file as it is.
         assert "another process uses it" in one.call("rabbitmq-server", 1)
         one.call(f"rabbitmqctl wait --timeout 10 {one.home}/mnesia/{node}.pid")
-        assert (of_rabbitmq.parent / "journal").is_dir()
-        assert of_rabbitmq.exists()
+        assert (one.home / "mnesia" / node / "journal").is_dir()
         assert (one.root / f"var/log/rabbitmq/{node}.log").exists()
         # Its tools have the cookie from there.
         other = host("other", RABBITMQ_ERLANG_COOKIE=COOKIE, RABBITMQ_DIST_PORT=str(cluster))

@@ -18,17 +18,9 @@ pub(crate) type Tls = Result<Connector, String>;
 /// Loads the TLS client that `options` describes. It verifies servers unless told otherwise.
 /// An error names `key`.
 pub fn load_tls(options: &ClientTls, key: &str) -> Tls {
-    let files = &options.files;
-    let tls = TlsOptions {
-        ca_file: options.cacertfile.clone(),
-        cert_file: options.certfile.clone(),
-        key_file: options.keyfile.clone(),
-        key_password: files.password.clone(),
-        verify: Some(options.verify.unwrap_or(true)),
-        server_name: options.sni.clone().filter(|name| name != "none"),
-    };
-    let check = CrlCheck::from_setting(files.crl_check.as_deref());
-    Connector::with_revocation(&tls, check, files.crl_sources.clone())
+    let mut tls = TlsOptions::from(options);
+    tls.crl_check.get_or_insert(CrlCheck::Off);
+    Connector::load_blocking(&tls)
         .inspect(Connector::watch)
         .map_err(|why| format!("`{key}`: {why}"))
 }

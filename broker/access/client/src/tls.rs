@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::{fmt, io};
 
+use leveret_config::{ClientTls, TlsLimits};
 pub use leveret_tls::CrlCheck;
 use leveret_tls::{Credentials, FileError, Files, Loaded, Watched};
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpStream;
@@ -25,7 +27,7 @@ const SYSTEM_CA_FILES: &[&str] = &[
     "/etc/ssl/cert.pem",
 ];
 
-/// The TLS parameters of a URI.
+/// The TLS parameters of a URI, or of a client in the configuration.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct TlsOptions {
     /// `cacertfile`: the CA certificates that the server's certificate is verified against. They
@@ -42,6 +44,29 @@ pub struct TlsOptions {
     /// `server_name_indication`: the name to request and verify instead of the host. `disable`
     /// turns SNI off.
     pub server_name: Option<String>,
+    /// `crl_check`. If it is absent, the lists that exist are obeyed.
+    pub crl_check: Option<CrlCheck>,
+    /// Files and directories with revocation lists, in addition to those in the CA file.
+    pub crl_sources: Vec<PathBuf>,
+    /// `versions`, `ciphers` and `depth`.
+    pub limits: TlsLimits,
+}
+
+impl From<&ClientTls> for TlsOptions {
+    fn from(given: &ClientTls) -> TlsOptions {
+        let crl_check = given.files.crl_check.as_deref();
+        TlsOptions {
+            ca_file: given.cacertfile.clone(),
+            cert_file: given.certfile.clone(),
+            key_file: given.keyfile.clone(),
+            key_password: given.files.password.clone(),
+            verify: given.verify,
+            server_name: given.sni.clone().filter(|name| name != "none"),
+            crl_check: crl_check.map(|mode| CrlCheck::from_setting(Some(mode))),
+            crl_sources: given.files.crl_sources.clone(),
+            limits: given.limits.clone(),
+        }
+    }
 }
 
 impl TlsOptions {
@@ -61,6 +86,8 @@ impl TlsOptions {
         files.certificate.clone_from(&self.cert_file);
         files.key.clone_from(&self.key_file);
         files.password.clone_from(&self.key_password);
+        files.crl_check = self.crl_check.unwrap_or(CrlCheck::BestEffort);
+        files.crl_sources.clone_from(&self.crl_sources);
         files.complete_chain_from(self.ca_file.as_deref());
         Ok(files)
     }
@@ -121,9 +148,15 @@ fn configure(files: &Files, options: &TlsOptions) -> Result<Configured, LoadErro
     let mut verifier = credentials.verifier();
     // Anyone can get a certificate from a public CA, so without the name it proves nothing.
     verifier.checks_name = sends_name || options.ca_file.is_none();
-    let provider = Arc::new(leveret_tls::provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
+    if let Some(depth) = options.limits.depth {
+        verifier.depth = usize::try_from(depth).unwrap_or(usize::MAX);
+    }
+    let mut provider = leveret_tls::provider();
+    let suites = &mut provider.cipher_suites;
+    suites.retain(|suite| options.limits.allows(suite.suite().into()));
+    let versions = leveret_tls::versions(&provider);
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&versions)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match credentials.identity().map(SingleCertAndKey::from) {
@@ -131,6 +164,8 @@ fn configure(files: &Files, options: &TlsOptions) -> Result<Configured, LoadErro
         None => builder.with_no_client_auth(),
     };
     config.enable_sni = sends_name;
+    // A resumed session would skip the check of the server's certificate.
+    config.resumption = Resumption::disabled();
     Ok(Configured {
         config: Arc::new(config),
         credentials,
@@ -163,23 +198,13 @@ impl Connector {
     /// Like [`Connector::load`], on the calling thread.
     ///
     /// # Errors
-    /// A file is unreadable or unusable.
+    /// A file is unreadable or unusable, `crl_check` needs a list and there is none, or the limits
+    /// leave no cipher suite.
     pub fn load_blocking(options: &TlsOptions) -> Result<Connector, String> {
-        Connector::with_revocation(options, CrlCheck::BestEffort, Vec::new())
-    }
-
-    /// Like [`Connector::load_blocking`], which obeys only the revocation lists in the CA file.
-    /// `sources` are further files and directories with lists.
-    ///
-    /// # Errors
-    /// A file is unreadable or unusable, or `check` needs a list and there is none.
-    pub fn with_revocation(
-        options: &TlsOptions,
-        check: CrlCheck,
-        sources: Vec<PathBuf>,
-    ) -> Result<Connector, String> {
-        let mut files = options.files()?;
-        (files.crl_check, files.crl_sources) = (check, sources);
+        if let Some((_, problem)) = options.limits.problem() {
+            return Err(problem);
+        }
+        let files = options.files()?;
         let (paths, ca_file, own) = (files.paths(), files.ca.clone(), options.clone());
         let load = move || configure(&files, &own);
         let files = Watched::load("certificates for outgoing TLS", paths, load);

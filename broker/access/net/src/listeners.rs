@@ -427,10 +427,7 @@ async fn prepare(
     let (stream, tls) = match shared.tls.as_ref().filter(|_| tls) {
         None => (Stream::Tcp(stream), None),
         Some(state) => {
-            let handshake = shared
-                .handshakes
-                .accept(stream, state.current(), limit)
-                .await;
+            let handshake = shared.handshakes.accept(stream, state, limit).await;
             let stream = handshake
                 .map_err(|error| Failure::Tls(leveret_tls::explained(error)))?
                 .ok_or(Failure::Slow("the TLS handshake", limit.as_millis()))?;

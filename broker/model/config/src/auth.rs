@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::macros::settings;
 use crate::named::Named;
-use crate::{BackendKind, TlsFileOptions};
+use crate::{BackendKind, TlsFileOptions, TlsLimits};
 
 settings! {
     /// The chains of backends, and the settings of each backend.
@@ -36,7 +36,7 @@ settings! {
         pub cache_refusals: bool,
     }
 
-    /// The TLS options of a backend's client.
+    /// The TLS options of the client of a backend, a registry or syslog.
     struct ClientTls {
         pub cacertfile: Option<PathBuf>,
         pub certfile: Option<PathBuf>,
@@ -44,6 +44,7 @@ settings! {
         pub verify: Option<bool>,
         pub sni: Option<String>,
         pub files: TlsFileOptions,
+        pub limits: TlsLimits,
     }
 
     /// The keys below `auth_http`.

@@ -57,6 +57,24 @@ impl Draft {
         let management = &mut config.management.tls.files;
         management.clone_from(&self.management_files);
         management.inherit(&self.old_management_files);
+        // A certificate asks for HTTPS, so the default port must not serve in clear instead.
+        for (http, explicit, [plain, secure]) in [
+            (
+                &mut config.management,
+                config.explicit.management,
+                [15672, 15671],
+            ),
+            (
+                &mut config.prometheus,
+                config.explicit.prometheus,
+                [15692, 15691],
+            ),
+        ] {
+            let has_default_port = !explicit.port && http.port == Some(plain);
+            if http.tls.has_certificate() && http.tls_port.is_none() && has_default_port {
+                (http.port, http.tls_port) = (None, Some(secure));
+            }
+        }
         let own = [
             &mut config.tls.files,
             &mut config.management.tls.files,
@@ -64,6 +82,7 @@ impl Draft {
             &mut config.cluster.tls.files,
             &mut config.discovery.etcd.tls.files,
             &mut config.discovery.consul.tls.files,
+            &mut config.log.syslog_server.tls.files,
         ];
         let others = config.protocols.tls_files().chain(config.auth.tls_files());
         for files in others.chain(own) {

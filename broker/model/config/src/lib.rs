@@ -90,7 +90,7 @@ pub use restrictions::{
     ApiRestrictions, CountLimits, DefaultLimits, DefaultPolicy, DefaultUser, PasswordRules,
     Restrictions,
 };
-pub use sources::{Variables, setting_variables};
+pub use sources::{Variables, argument_variables, setting_variables};
 pub use stream::StreamSettings;
 pub use tls::{CertLogin, SanKind, TlsConfig, TlsFileOptions, TlsVersion};
 pub use tls_limits::TlsLimits;

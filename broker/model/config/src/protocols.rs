@@ -127,6 +127,8 @@ settings! {
         pub path: String = "/ws".into(),
         /// The origins from which browsers may open a WebSocket. Empty allows all.
         pub origins: Vec<String>,
+        /// The `Strict-Transport-Security` header of the reply that opens a WebSocket.
+        pub hsts_policy: Option<String>,
         /// The largest WebSocket frame.
         pub frame_bytes_max: Option<u64>,
         /// Without and with TLS.

@@ -38,6 +38,13 @@ pub fn setting_variables() -> impl Iterator<Item = &'static str> {
     ARGUMENT_VARIABLES.into_iter().chain(defaults)
 }
 
+/// The variables from which `rabbitmq-server` takes Erlang's arguments, in the order of the command
+/// line. `erl` puts the words of its own variables before and after those of RabbitMQ.
+pub fn argument_variables() -> impl Iterator<Item = &'static str> {
+    let first = std::iter::once("ERL_AFLAGS").chain(ARGUMENT_VARIABLES);
+    first.chain(["ERL_FLAGS", "ERL_ZFLAGS"])
+}
+
 impl Config {
     /// Loads the configuration of `leveret server`: `path` with `conf.d` and `advanced.config`
     /// beside it, the environment, and `overrides`.
@@ -228,7 +235,10 @@ impl Sources {
                 Err(reason) => settings.problem(&origin, reason),
             }
         }
-        let arguments = ARGUMENT_VARIABLES.map(|name| (name, variables(name).unwrap_or_default()));
+        let names = argument_variables();
+        let names = names.filter(|name| reads_all_variables || ARGUMENT_VARIABLES.contains(name));
+        let with_line = |name| (name, variables(name).unwrap_or_default());
+        let arguments = Vec::from_iter(names.map(with_line));
         for (name, line) in &arguments {
             settings.add_arguments(line, name);
         }

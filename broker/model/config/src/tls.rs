@@ -101,6 +101,17 @@ pub enum TlsVersion {
     V1_3,
 }
 
+impl TlsVersion {
+    /// The version that Erlang calls `name`, if Leveret has it.
+    pub fn named(name: &str) -> Option<TlsVersion> {
+        match name {
+            "tlsv1.2" => Some(TlsVersion::V1_2),
+            "tlsv1.3" => Some(TlsVersion::V1_3),
+            _ => None,
+        }
+    }
+}
+
 /// Where an EXTERNAL login finds its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CertLogin {

@@ -1,4 +1,4 @@
-//! The TLS versions, cipher suites and client chain length that a listener allows.
+//! The TLS versions, cipher suites and chain length that a listener or a client allows.
 
 use crate::TlsVersion::{self, V1_2, V1_3};
 
@@ -16,13 +16,15 @@ const SUITES: [(u16, TlsVersion, &str, &str); 9] = [
     (0xcca8, V1_2, "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", "ECDHE-RSA-CHACHA20-POLY1305"),
 ];
 
-/// What a TLS listener allows. The default allows everything that Leveret offers.
+/// What a TLS endpoint allows. The default allows everything that Leveret offers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsLimits {
     versions: Option<Allowed<TlsVersion>>,
     ciphers: Option<Allowed<u16>>,
-    /// Maximum number of intermediate certificates in a client's chain.
+    /// Maximum number of intermediate certificates in a peer's chain.
     pub depth: Option<u64>,
+    /// Whether a listener's clients may resume their sessions. They may if it is not set.
+    pub reuses_sessions: Option<bool>,
 }
 
 /// The members of a configured list that Leveret has. There may be none.
@@ -77,7 +79,7 @@ impl TlsLimits {
 
     /// Adds OpenSSL or IANA names, separated by colons, to the list `key`. Skips the suites that
     /// Leveret does not have.
-    pub(crate) fn allow_ciphers(&mut self, key: &'static str, names: &str) {
+    pub fn allow_ciphers(&mut self, key: &'static str, names: &str) {
         let is_named = |name: &str| {
             let mut names = names.split(':');
             names.any(|given| given.trim().eq_ignore_ascii_case(name))
@@ -97,13 +99,14 @@ impl TlsLimits {
                 self.ciphers.clone_from(&amqp.ciphers);
             }
         }
+        self.reuses_sessions = self.reuses_sessions.or(amqp.reuses_sessions);
         if self.versions.is_none() {
             self.versions.clone_from(&amqp.versions);
         }
     }
 
     /// If no handshake is possible, returns the key at fault and the error.
-    pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
+    pub fn problem(&self) -> Option<(&'static str, String)> {
         if let Some(Allowed { key, .. }) = self.versions.as_ref().filter(|v| v.items.is_empty()) {
             let text =
                 format!("`{key}` names no version that Leveret offers. Add `tlsv1.2` or `tlsv1.3`");

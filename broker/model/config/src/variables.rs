@@ -53,20 +53,24 @@ const IGNORED: &[(&[&str], &str)] = &[
         &["RABBITMQ_VM_MEMORY_HIGH_WATERMARK"],
         "Publishers are blocked at the limit of `vm_memory_high_watermark`. Set that key.",
     ),
-    (
-        &["RABBITMQ_DEFAULT_USER_FILE", "RABBITMQ_DEFAULT_PASS_FILE"],
-        "The default user does not get this name or password. Set `default_user` and \
-         `default_pass` with `$(<file)`.",
-    ),
-    (
-        &["RABBITMQ_SSL_CERTFILE", "RABBITMQ_MANAGEMENT_SSL_CERTFILE"],
-        "It opens no port with TLS. Set `listeners.ssl.default` or `management.ssl.port`, and \
-         `ssl_options`.",
-    ),
 ];
 
-/// The variables whose words `erl` adds to its command line.
-const ERLANG_FLAGS: [&str; 3] = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"];
+/// The variables by which old images of RabbitMQ restrict access, each with the key in its place.
+#[rustfmt::skip]
+const RETIRED: &[(&str, &str)] = &[
+    ("RABBITMQ_DEFAULT_USER_FILE", "default_user"),
+    ("RABBITMQ_DEFAULT_PASS_FILE", "default_pass"),
+    ("RABBITMQ_SSL_CACERTFILE", "ssl_options.cacertfile"),
+    ("RABBITMQ_SSL_CERTFILE", "ssl_options.certfile"),
+    ("RABBITMQ_SSL_DEPTH", "ssl_options.depth"),
+    ("RABBITMQ_SSL_FAIL_IF_NO_PEER_CERT", "ssl_options.fail_if_no_peer_cert"),
+    ("RABBITMQ_SSL_VERIFY", "ssl_options.verify"),
+    ("RABBITMQ_MANAGEMENT_SSL_CACERTFILE", "management.ssl.cacertfile"),
+    ("RABBITMQ_MANAGEMENT_SSL_CERTFILE", "management.ssl.certfile"),
+    ("RABBITMQ_MANAGEMENT_SSL_DEPTH", "management.ssl.depth"),
+    ("RABBITMQ_MANAGEMENT_SSL_FAIL_IF_NO_PEER_CERT", "management.ssl.fail_if_no_peer_cert"),
+    ("RABBITMQ_MANAGEMENT_SSL_VERIFY", "management.ssl.verify"),
+];
 
 /// The variables of RabbitMQ's Consul plugin, with their keys below `cluster_formation.consul`.
 const CONSUL: &[(&str, &str)] = &[
@@ -132,7 +136,7 @@ impl Settings {
         }
     }
 
-    /// Records the variables that are set and ignored.
+    /// Records the variables that are set and ignored, and refuses those that restrict access.
     pub(crate) fn add_ignored_variables(&mut self, variables: Variables) {
         let value_of = |name: &str| variables(name).filter(|value| !value.is_empty());
         for (names, why) in IGNORED {
@@ -144,15 +148,13 @@ impl Settings {
                 );
             }
         }
-        let is_setting = |word: &str| {
-            let mut flags = ["-rabbit", "-kernel", "-proto_dist", "-ssl", "-config"].iter();
-            flags.any(|flag| word.starts_with(flag))
-        };
-        for name in ERLANG_FLAGS {
-            if value_of(name).is_some_and(|line| line.split_whitespace().any(is_setting)) {
-                let why = "Its settings and restrictions do not apply. Move them to \
-                    `RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS`.";
-                self.ignore(name.to_owned(), "environment", (why, Consequence::Visible));
+        for (name, key) in RETIRED {
+            let parsed = Key::dotted(key);
+            if value_of(name).is_some() && self.all.iter().all(|setting| setting.key != parsed) {
+                let message = format!(
+                    "`{name}` is not supported, and may restrict access. Set `{key}` instead"
+                );
+                self.problem("environment", message);
             }
         }
     }

@@ -233,6 +233,31 @@ impl Environment {
         Ok(Some(path))
     }
 
+    /// Checks that the cookie file has the cookie that Erlang's `-setcookie` names, if any.
+    ///
+    /// # Errors
+    /// The node would admit the holders of another cookie.
+    pub fn check_setcookie(&self) -> Result<(), String> {
+        let Some(file) = self.cookie_file().filter(|_| self.cookie_text().is_none()) else {
+            return Ok(());
+        };
+        let stored = std::fs::read_to_string(&file).unwrap_or_default();
+        for name in leveret_config::argument_variables() {
+            let words = self.variable(name).unwrap_or_default().split_whitespace();
+            let words = words.map(|word| word.trim_matches(['\'', '"']));
+            if let Some(cookie) = words.skip_while(|word| *word != "-setcookie").nth(1)
+                && stored.lines().all(|line| line.trim() != cookie)
+            {
+                return Err(format!(
+                    "{name}: `-setcookie` is not supported, and {} has another cookie. Remove the \
+                     flag, or set RABBITMQ_ERLANG_COOKIE",
+                    file.display()
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// The value for `log.file`. `always` selects RabbitMQ's default file if none is set, for a
     /// process without a console.
     pub fn log_file(&self, always: bool) -> Option<PathBuf> {

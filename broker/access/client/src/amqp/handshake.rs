@@ -46,6 +46,13 @@ fn lost(uri: &Uri, why: impl std::fmt::Display) -> Closed {
 
 /// Opens the socket of `uri`, with TLS if it asks for that.
 pub(crate) async fn dial(uri: &Uri) -> Result<Box<dyn Wire>, Closed> {
+    if let Some(name) = &uri.unmet_tls_parameter {
+        let why = format!(
+            "`{name}` asks for TLS, but amqp:// would send the password in clear. Use amqps://, or \
+             remove the parameter"
+        );
+        return Err(lost(uri, why));
+    }
     let host = uri.host.as_deref().unwrap_or("127.0.0.1");
     let stream = TcpStream::connect_to_host(host, uri.port).await;
     let stream = stream.map_err(|why| lost(uri, why))?;

@@ -7,6 +7,9 @@
 
 use std::time::Duration;
 
+use leveret_config::TlsVersion;
+
+use crate::tls::CrlCheck;
 pub use crate::tls::TlsOptions;
 use crate::uri::{self, DecodeError, Parts, SyntaxError};
 
@@ -65,6 +68,8 @@ pub struct Uri {
     pub vhost: Option<String>,
     /// The TLS parameters; present if the scheme is `amqps`.
     pub tls: Option<TlsOptions>,
+    /// A parameter that asks for TLS although the scheme is `amqp`. No connection is made then.
+    pub(super) unmet_tls_parameter: Option<String>,
     /// Seconds between heartbeats; 0 means none.
     pub heartbeat_s: u16,
     /// Timeout for connecting and the handshake.
@@ -168,6 +173,7 @@ impl Uri {
             password,
             vhost,
             tls: tls.then(TlsOptions::default),
+            unmet_tls_parameter: None,
             heartbeat_s: HEARTBEAT_S,
             timeout: CONNECTION_TIMEOUT,
             frame_max: 0,
@@ -213,9 +219,24 @@ impl Uri {
 
     fn set_tls(&mut self, name: &str, value: String) -> Result<(), UriError> {
         let Some(tls) = &mut self.tls else {
+            let asks_for_tls = matches!(name, "cacertfile" | "certfile")
+                || name == "verify" && value == "verify_peer";
+            if asks_for_tls && self.host.is_some() {
+                self.unmet_tls_parameter = Some(name.to_owned());
+            }
             return Ok(());
         };
         match name {
+            "depth" => tls.limits.depth = Some(number(name, &value)?),
+            "ciphers" => tls
+                .limits
+                .allow_ciphers("ciphers", &value.replace(',', ":")),
+            "versions" => {
+                for version in value.split(',').map(TlsVersion::named) {
+                    tls.limits.allow_version("versions", version);
+                }
+            }
+            "crl_check" => tls.crl_check = Some(CrlCheck::from_setting(Some(&value))),
             "cacertfile" => tls.ca_file = Some(value.into()),
             "certfile" => tls.cert_file = Some(value.into()),
             "keyfile" => tls.key_file = Some(value.into()),

@@ -4,10 +4,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leveret_config::{TlsConfig, TlsLimits};
-use leveret_tls::{Credentials, CrlCheck, FileError, Files, Loaded};
+use leveret_tls::{Credentials, CrlCheck, FileError, Files, Loaded, Verifier};
+use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ServerConfig, SignatureAlgorithm};
+
+use super::sessions::Sessions;
 
 /// The TLS configuration cannot be made.
 #[derive(Debug, thiserror::Error)]
@@ -35,9 +39,19 @@ impl From<FileError> for TlsError {
 }
 
 /// The configuration of a listener's new connections.
-pub(super) struct Acceptor {
-    pub(super) config: Arc<ServerConfig>,
+pub struct Acceptor {
+    pub(super) config: ServerConfig,
+    pub(super) verifier: Arc<Verifier>,
+    /// `None` if `reuse_sessions` is off.
+    pub(super) sessions: Option<Arc<Mutex<Sessions>>>,
     credentials: Credentials,
+}
+
+impl std::fmt::Debug for Acceptor {
+    /// Omits the sessions' secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.config.fmt(f)
+    }
 }
 
 impl Loaded for Acceptor {
@@ -69,26 +83,27 @@ pub(super) fn load(config: &TlsConfig) -> Result<Acceptor, TlsError> {
     let identity = credentials.identity();
     let identity = identity.ok_or(TlsError::Missing("ssl_options.certfile"))?;
     let provider = provider(&config.limits, identity.key.algorithm())?;
-    // A version without a cipher suite would be negotiated and then fail.
-    let mut versions = vec![&rustls::version::TLS13, &rustls::version::TLS12];
-    versions.retain(|version| {
-        provider
-            .cipher_suites
-            .iter()
-            .any(|it| it.version() == *version)
-    });
+    let versions = leveret_tls::versions(&provider);
     let mut verifier = credentials.verifier();
     verifier.requires_certificate = config.require_peer_cert;
     if let Some(depth) = config.limits.depth {
         verifier.depth = usize::try_from(depth).unwrap_or(usize::MAX);
     }
-    let config = ServerConfig::builder_with_provider(Arc::new(provider))
+    let verifier = Arc::new(verifier);
+    let reuses_sessions = config.limits.reuses_sessions.unwrap_or(true);
+    let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&versions)
         .map_err(|error| TlsError::Parts(error.to_string()))?
-        .with_client_cert_verifier(Arc::new(verifier))
+        .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    if !reuses_sessions {
+        config.send_tls13_tickets = 0;
+    }
     Ok(Acceptor {
-        config: Arc::new(config),
+        config,
+        verifier,
+        sessions: reuses_sessions.then(Arc::default),
         credentials,
     })
 }

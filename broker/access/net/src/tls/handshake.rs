@@ -4,17 +4,19 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use rustls::ServerConfig;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
+
+use super::TlsState;
+use super::sessions::Resumption;
 
 /// Signals that a handshake's socket is ready.
 #[derive(Default)]
@@ -50,7 +52,7 @@ impl Handshakes {
     pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
         &self,
         stream: S,
-        config: Arc<ServerConfig>,
+        state: &TlsState,
         limit: Duration,
     ) -> io::Result<Option<TlsStream<S>>> {
         let mut deadline = Instant::now() + limit;
@@ -59,7 +61,18 @@ impl Handshakes {
             return Ok(None);
         };
         let hello = hello?;
-        let start = move || hello.into_stream(config);
+        // The files may have been reloaded while the client has delayed its hello.
+        let acceptor = state.current();
+        let chain = Arc::new(OnceLock::new());
+        let mut config = acceptor.config.clone();
+        if let Some(sessions) = &acceptor.sessions {
+            config.session_storage = Arc::new(Resumption {
+                sessions: Arc::clone(sessions),
+                verifier: Arc::clone(&acceptor.verifier),
+                chain: Arc::clone(&chain),
+            });
+        }
+        let start = move || hello.into_stream(Arc::new(config));
         let mut handshake = compute(&self.starting, &mut deadline, start).await?;
         let readiness = Arc::new(Readiness::default());
         loop {
@@ -69,7 +82,12 @@ impl Handshakes {
                 (polled, handshake)
             };
             handshake = match compute(&self.finishing, &mut deadline, step).await? {
-                (Poll::Ready(stream), _) => return stream.map(Some),
+                (Poll::Ready(stream), _) => {
+                    let stream = stream?;
+                    let sent = stream.get_ref().1.peer_certificates();
+                    chain.get_or_init(|| sent.unwrap_or_default().to_vec());
+                    return Ok(Some(stream));
+                }
                 (Poll::Pending, handshake) => handshake,
             };
             if timeout_at(deadline, readiness.0.notified()).await.is_err() {

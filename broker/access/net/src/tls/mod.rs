@@ -3,16 +3,16 @@
 mod files;
 mod handshake;
 mod peer;
+mod sessions;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::TlsConfig;
 use leveret_tls::Watched;
-use rustls::ServerConfig;
 
-pub use files::TlsError;
-use files::{Acceptor, files, load};
+pub use files::{Acceptor, TlsError};
+use files::{files, load};
 pub(crate) use handshake::Handshakes;
 pub use leveret_tls::chain_file_expiry as certificate_end;
 pub(crate) use peer::info;
@@ -57,8 +57,8 @@ impl TlsState {
     }
 
     /// The configuration for a new connection.
-    pub fn current(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.acceptor.current().config)
+    pub fn current(&self) -> Arc<Acceptor> {
+        self.acceptor.current()
     }
 
     /// How the names of logins are taken from certificates.

@@ -8,7 +8,7 @@ use crate::keys::find;
 use crate::reader::Key;
 
 /// The applications without a row in [`APPLICATIONS`] that RabbitMQ's files commonly configure.
-const OTHER_APPLICATIONS: &str = "amqp10_client aten kernel lager mnesia osiris ra \
+const OTHER_APPLICATIONS: &str = "aten kernel lager mnesia osiris ra \
     rabbitmq_federation rabbitmq_management_agent rabbitmq_shovel sasl sysmon_handler";
 
 /// The names of lists that hold only fixed options, and no name of the operator's choice.

@@ -27,6 +27,7 @@ use translate::{Translation, elements, pair, scalar};
 
 /// The applications whose parameters are translated, with the prefix of their keys.
 const APPLICATIONS: &[(&str, Option<&str>)] = &[
+    ("amqp10_client", Some("amqp10_client")),
     ("amqp_client", Some("amqp_client")),
     ("rabbit", None),
     ("rabbitmq_amqp1_0", Some("amqp1_0")),
@@ -49,9 +50,9 @@ const APPLICATIONS: &[(&str, Option<&str>)] = &[
 ];
 
 /// Words that mark a parameter as concerning who may connect or what they may do.
-const ACCESS_WORDS: &str = "auth authentication credential definitions interceptors ip ifaddr \
-    limits listener listeners login loopback oauth oauth2 pass password permissions proxy \
-    restrictions ssl tls trust user users";
+const ACCESS_WORDS: &str = "auth authentication credential definitions device interceptors ip \
+    ifaddr limits listener listeners login loopback netns oauth oauth2 pass password permissions \
+    proxy restrictions ssl tls trust user users";
 
 /// Parameters that are restrictions and contain none of [`ACCESS_WORDS`].
 const RESTRICTIONS: &str = "channel_max_per_node cluster_exchange_limit cluster_queue_limit \
@@ -190,6 +191,13 @@ impl Settings {
                 Key::dotted("distribution.listener.interface")
             }
             None if (application, name) == SHOVEL_TOPOLOGY => Key::dotted("shovel.topology"),
+            None if parameter == "kernel.inet_dist_listen_options" && names_interface(value) => {
+                let message = format!(
+                    "`{parameter}` restricts the inter-node port, and cannot be followed. Set \
+                     `distribution.listener.interface` instead"
+                );
+                return self.problem(origin, message);
+            }
             None => {
                 let is_rabbitmq = application.starts_with("rabbit");
                 let (why, weight) =
@@ -378,6 +386,12 @@ fn take_value<'a>(words: &'a [&'a str]) -> Option<(Term, &'a [&'a str])> {
 fn is_reported(spec: &KeySpec, value: &str) -> bool {
     let mut scratch = Draft::default();
     spec.kind.set(&mut scratch, "", value).is_ok() && scratch != Draft::default()
+}
+
+/// Whether the options of a socket bind it to an interface or a network namespace.
+fn names_interface(options: &Term) -> bool {
+    let mut options = elements(options).into_iter().flatten().filter_map(pair);
+    options.any(|(name, _)| matches!(name, "ip" | "ifaddr" | "bind_to_device" | "netns"))
 }
 
 fn is_translated(application: &str) -> bool {

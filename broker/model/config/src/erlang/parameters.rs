@@ -31,7 +31,7 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("web_amqp|web_mqtt|web_stomp.cowboy_ws_opts", "*.ws_opts", T::plain),
     ("web_amqp|web_mqtt|web_stomp.allow_origins", SAME, T::origins),
     ("stream.ssl_listen_options", "stream.tcp_listen_options", T::plain),
-    ("web_mqtt|web_stomp.strict_transport_security", "*.hsts.policy", T::plain),
+    ("web_amqp|web_mqtt|web_stomp.strict_transport_security", "*.hsts.policy", T::plain),
     ("management.tcp_config", "management.tcp", T::plain),
     ("management.listener.max_connections", "management.tcp.max_connections", T::plain),
     // TLS.
@@ -40,6 +40,9 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("management.listener.ssl_opts", "management.ssl", T::plain),
     ("ssl_options.ciphers", SAME, T::ciphers),
     ("management|prometheus|web_amqp|web_mqtt|web_stomp.ssl.ciphers", SAME, T::ciphers),
+    ("auth_http|auth_ldap.ssl_options.ciphers", SAME, T::ciphers),
+    ("cluster_formation.etcd|consul.ssl_options.ciphers", SAME, T::ciphers),
+    ("log.syslog.ssl_options.ciphers", SAME, T::ciphers),
     ("ssl_options.versions", SAME, T::one_or_list),
     ("ssl_options.crl_cache", SAME, T::crl_directories),
     // Users and restrictions.

@@ -70,11 +70,9 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         "stomp.tcp_listen_options." ["priority" "tos"]
         "stream.tcp_listen_options." ["priority" "tos"]
     }
-    "Certificates and keys come only from `cacertfile`, `certfile` and `keyfile`." => {
-        "management.listener." [
-            "ssl_opts" "ssl_opts.cacerts.$name" "ssl_opts.cert" "ssl_opts.key.$type"
-        ]
-        "" ["ssl_options" "ssl_options.cacerts.$name" "ssl_options.cert" "ssl_options.key.$type"]
+    "A listener's certificate and key come only from `certfile` and `keyfile`." => {
+        "management.listener." ["ssl_opts" "ssl_opts.cert" "ssl_opts.key.$type"]
+        "" ["ssl_options" "ssl_options.cert" "ssl_options.key.$type"]
     }
     "A certificate is given as a file, and rustls has no DH parameters, PSK identity or log of alerts." => {
         "web_mqtt.ssl." ["cert" "dh" "dhfile" "log_alert" "psk_identity"]
@@ -86,20 +84,18 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "rustls offers only suites with forward secrecy, takes the first that the client lists, and has no renegotiation. `ciphers` limits the suites." => {
         "management.listener.ssl_opts." [
             "client_renegotiation" "dh" "dhfile" "honor_cipher_order" "honor_ecc_order"
-            "psk_identity" "reuse_sessions" "secure_renegotiate"
+            "psk_identity" "secure_renegotiate"
         ]
         "management.ssl." [
-            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "reuse_sessions"
-            "secure_renegotiate"
+            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "secure_renegotiate"
         ]
         "prometheus.ssl." [
-            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "reuse_sessions"
-            "secure_renegotiate"
+            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "secure_renegotiate"
         ]
         "" ["ssl_allow_poodle_attack"]
         "ssl_options." [
             "client_renegotiation" "dh" "dhfile" "honor_cipher_order" "honor_ecc_order"
-            "psk_identity" "reuse_sessions" "secure_renegotiate"
+            "psk_identity" "secure_renegotiate"
         ]
     }
     #[tuning] "A log entry is always one line." => {
@@ -225,11 +221,11 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "The HTTP API has no access log; the audit trail records its changes." => {
         "" ["http_dispatch.access_log_dir" "management.http_log_dir"]
     }
-    "The syslog client takes its certificates from files, and uses rustls' versions and suites." => {
+    "The syslog client takes its certificates from files, and neither renegotiates nor resumes a session." => {
         "log.syslog.ssl_options." [
-            "cacerts.$name" "cert" "client_renegotiation" "crl_check" "depth" "dh" "dhfile"
-            "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order" "key.$type" "log_alert"
-            "psk_identity" "reuse_sessions" "secure_renegotiate" "versions.$version"
+            "cert" "client_renegotiation" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order"
+            "honor_ecc_order" "key.$type" "log_alert" "psk_identity" "reuse_sessions"
+            "secure_renegotiate"
         ]
     }
     NOT_FOR_DISCOVERY => {
@@ -242,9 +238,8 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "lock_timeout" "lock_wait_time" "ssl_options"
         ]
         "cluster_formation.consul.ssl_options." [
-            "cacerts.$name" "cert" "ciphers.$cipher" "depth" "dh" "dhfile" "fail_if_no_peer_cert"
-            "key.$type" "log_alert" "psk_identity" "reuse_sessions" "secure_renegotiate"
-            "supported_groups.$group" "versions.$version"
+            "cert" "dh" "dhfile" "fail_if_no_peer_cert" "key.$type" "log_alert" "psk_identity"
+            "reuse_sessions" "secure_renegotiate"
         ]
         "cluster_formation." [
             "discovery_retry_interval" "discovery_retry_limit" "internal_lock_retries"
@@ -257,9 +252,8 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "lock_timeout" "lock_wait_time" "ssl_options"
         ]
         "cluster_formation.etcd.ssl_options." [
-            "cacerts.$name" "cert" "ciphers.$cipher" "depth" "dh" "dhfile" "fail_if_no_peer_cert"
-            "key.$type" "log_alert" "psk_identity" "reuse_sessions" "secure_renegotiate"
-            "supported_groups.$group" "versions.$version"
+            "cert" "dh" "dhfile" "fail_if_no_peer_cert" "key.$type" "log_alert" "psk_identity"
+            "reuse_sessions" "secure_renegotiate"
         ]
         "cluster_formation.k8s." [
             "address_type" "cert_path" "host" "hostname_suffix" "namespace_path" "port" "scheme"
@@ -312,22 +306,20 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "The backends have one cache implementation, and do not log their traffic." => {
         "" ["auth_cache.cache_module" "auth_ldap.log" "auth_ldap.servers"]
     }
-    "A backend's client offers TLS 1.2 and 1.3 with all of rustls' suites, and accepts wildcard names. Limit versions and suites on the server." => {
+    "A backend's client takes its certificates from files, accepts wildcard names, and neither renegotiates nor resumes a session." => {
         "" ["auth_http.ssl_options" "auth_ldap.ssl_options"]
         "auth_http.ssl_options." [
-            "cert" "ciphers.$cipher" "client_renegotiation" "depth" "dh" "dhfile"
-            "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order" "hostname_verification"
-            "key.$type" "log_alert" "psk_identity" "reuse_sessions"
-            "secure_renegotiate" "versions.$version"
+            "cert" "client_renegotiation" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order"
+            "honor_ecc_order" "hostname_verification" "key.$type" "log_alert" "psk_identity"
+            "reuse_sessions" "secure_renegotiate"
         ]
         "auth_ldap.ssl_options." [
-            "cert" "ciphers.$cipher" "client_renegotiation" "depth" "dh" "dhfile"
-            "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order" "hostname_verification"
-            "key.$type" "log_alert" "psk_identity" "reuse_sessions"
-            "secure_renegotiate" "versions.$version"
+            "cert" "client_renegotiation" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order"
+            "honor_ecc_order" "hostname_verification" "key.$type" "log_alert" "psk_identity"
+            "reuse_sessions" "secure_renegotiate"
         ]
-        "auth_oauth2.https." ["depth" "fail_if_no_peer_cert" "hostname_verification"]
-        "auth_oauth2.oauth_providers.$name.https." ["depth" "hostname_verification"]
+        "auth_oauth2.https." ["fail_if_no_peer_cert" "hostname_verification"]
+        "auth_oauth2.oauth_providers.$name.https." ["hostname_verification"]
     }
     "Applies only to the trust store, which Leveret refuses to enable." => {
         "trust_store." ["https_request_timeout" "refresh_interval" "ssl_options"]
@@ -364,9 +356,8 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     #[visible] AMQP10_LINK_TLS => {
         "amqp10_client." ["ssl_options"]
         "amqp10_client.ssl_options." [
-            "cacertfile" "cacerts.$name" "cert" "certfile" "crl_check" "depth" "key.$type" "keyfile"
-            "log_alert" "password" "psk_identity" "reuse_sessions" "secure_renegotiate" "sni"
-            "verify" "versions.$version"
+            "cert" "certfile" "key.$type" "keyfile" "log_alert" "password" "psk_identity"
+            "reuse_sessions" "secure_renegotiate" "sni" "verify"
         ]
     }
     #[visible] "Headers and application properties are always converted, as in RabbitMQ 4." => {
@@ -386,9 +377,9 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     #[visible] "Retained messages are stored and replicated. `mqtt.retained_message_store.max_messages` limits them." => {
         "" ["mqtt.retained_message_store"]
     }
-    "A WebSocket is not compressed, has no HSTS header, and is idle for as long as its protocol's heartbeats allow." => {
-        "web_mqtt." ["hsts.policy" "ws_opts.compress" "ws_opts.idle_timeout"]
-        "web_stomp." ["hsts.policy" "ws_opts.compress" "ws_opts.idle_timeout"]
+    "A WebSocket is not compressed, and is idle for as long as its protocol's heartbeats allow." => {
+        "web_mqtt." ["ws_opts.compress" "ws_opts.idle_timeout"]
+        "web_stomp." ["ws_opts.compress" "ws_opts.idle_timeout"]
     }
     "Tunes the sockets or the web server of RabbitMQ's plugin." => {
         "mqtt." [
@@ -405,8 +396,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "max_headers" "max_keepalive" "max_request_line_length" "timeout"
         ]
         "web_mqtt.ssl." [
-            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "reuse_sessions"
-            "secure_renegotiate"
+            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "secure_renegotiate"
         ]
         "stomp." ["num_acceptors.ssl" "num_acceptors.tcp" "tcp_listen_options"]
         "stomp.tcp_listen_options." [
@@ -424,8 +414,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "max_headers" "max_keepalive" "max_request_line_length" "timeout"
         ]
         "web_stomp.ssl." [
-            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "reuse_sessions"
-            "secure_renegotiate"
+            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "secure_renegotiate"
         ]
     }
 };

@@ -1,7 +1,9 @@
 //! The keys of external logins.
 
 use super::KeySpec;
-use super::net::{CRL_MODES, PASSWORD, REVOCATION};
+use super::net::{
+    CRL_MODES, DEPTH_MAX, ONLY_CA_FILE, PASSWORD, REVOCATION, SERVER_DEPTH, client_limits,
+};
 use crate::BackendKind;
 use crate::auth::*;
 use crate::draft::Draft;
@@ -116,7 +118,7 @@ macro_rules! tls {
             "verify" set!(OneOf(VERIFY, verifies), $group.tls.verify), VERIFIES;
             "sni" set!(Text, $group.tls.sni), "The name to request and verify instead of the host, or `disable`.";
             "crl_check" set!(OneOf(CRL_MODES, String::from), $group.tls.files.crl_check), REVOCATION;
-            "cacerts.$name" Kind::Absent(&[]), "Give the certificates with `cacertfile`.";
+            "cacerts.$name" Kind::Absent(&[]), ONLY_CA_FILE;
         })
     };
 }
@@ -137,6 +139,7 @@ macro_rules! provider {
             "algorithms.$algorithm" set!(Text, $group.algorithms[]), "The accepted signature algorithms; all supported ones when not given.";
             "https.cacertfile" set!(Existing, $group.https.cacertfile), CA_FILE;
             "https.verify" set!(OneOf(VERIFY, verifies), $group.https.verify), VERIFIES;
+            "https.depth" Kind::Int(0, DEPTH_MAX, "certificates", |c, depth| $group(c).https.limits.depth = Some(depth)), SERVER_DEPTH;
             "https.crl_check" set!(OneOf(CRL_MODES, String::from), $group.https.files.crl_check), REVOCATION;
         })
     };
@@ -206,6 +209,7 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
         "authorization_failure_disclosure" set!(Flag, http.authorization_failure_disclosure), "Clients see the reason that follows `deny`.";
     }),
     tls!("auth_http.ssl_options.", http),
+    client_limits!("auth_http.ssl_options.", |c| http(c).tls),
     keys!("auth_ldap." => {
         "servers.$server" set!(Text, ldap.servers[]), "The hosts of the directory. If one fails, the next is tried.";
         "port" Kind::Int(1, 65_535, "a port", |c, n| ldap(c).port = n as u16), "389 when not given.";
@@ -231,6 +235,7 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
         "queries.tags" set!(Text, ldap.queries.tags), "A list of `{tag, Query}`; users have no tags when not given.";
     }),
     tls!("auth_ldap.ssl_options.", ldap),
+    client_limits!("auth_ldap.ssl_options.", |c| ldap(c).tls),
     keys!("auth_oauth2." => {
         "resource_server_id" set!(Text, oauth.resource_server_id), "The broker's name in a token's audience and scopes.";
         "default_oauth_provider" set!(Text, oauth.default_oauth_provider), "The entry of `oauth_providers` for resource servers that name none.";

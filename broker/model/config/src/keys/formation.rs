@@ -1,7 +1,7 @@
 //! The keys of peer discovery by etcd and by Consul.
 
 use super::KeySpec;
-use super::net::{CRL_MODES, PASSWORD, REVOCATION};
+use super::net::{CRL_MODES, ONLY_CA_FILE, PASSWORD, REVOCATION, client_limits};
 use crate::PeerDiscovery;
 use crate::draft::Draft;
 use crate::kind::Kind;
@@ -74,6 +74,8 @@ macro_rules! keys {
             "ssl_options.verify" "" Kind::OneOf(&["verify_peer", "verify_none"], |c, mode| c.discovery.$registry.tls.verify = Some(mode == "verify_peer")), "`verify_peer` when not given.";
             "ssl_options.sni" "" set!(Text, $registry.tls.sni), "The name to request and verify instead of the host, or `disable`.";
             "ssl_options.crl_check" "" Kind::OneOf(CRL_MODES, |c, mode| c.discovery.$registry.tls.files.crl_check = Some(mode.into())), REVOCATION;
+            "ssl_options.cacerts.$name" "" Kind::Absent(&[]), ONLY_CA_FILE;
+            "ssl_options.supported_groups.$group" "" Kind::Absent(&[]), "Leveret cannot limit the groups of the key exchange.";
         )
     };
     (@rows $registry:ident => $($rest:literal $default:literal $kind:expr, $meaning:expr;)*) => {
@@ -98,6 +100,17 @@ pub(super) const ETCD: &[KeySpec] = keys! { etcd =>
     "username" "" set!(Text, etcd.username), "The user in etcd. Without it or its password, the client certificate names the user.";
     "password" "" set!(Text, etcd.password), "Its password.";
 };
+
+pub(super) const ETCD_LIMITS: &[KeySpec] =
+    client_limits!("cluster_formation.etcd.ssl_options.", |c| c
+        .discovery
+        .etcd
+        .tls);
+pub(super) const CONSUL_LIMITS: &[KeySpec] =
+    client_limits!("cluster_formation.consul.ssl_options.", |c| c
+        .discovery
+        .consul
+        .tls);
 
 pub(super) const CONSUL: &[KeySpec] = keys! { consul =>
     "host" "localhost" set!(Text, consul.host), "The agent.";

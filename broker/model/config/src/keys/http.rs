@@ -1,7 +1,7 @@
 //! Restrictions of the HTTP API and of the metrics endpoint.
 
 use super::KeySpec;
-use super::net::{CIPHERS, DEPTH, DEPTH_MAX, crl_check, password};
+use super::net::{CIPHERS, DEPTH, DEPTH_MAX, ONLY_CA_FILE, crl_check, password, reuse_sessions};
 use crate::draft::Draft;
 use crate::kind::Kind;
 use crate::restrictions::lower;
@@ -179,6 +179,14 @@ pub(super) const KEYS: &[KeySpec] = &[
     depth("management.ssl.depth", |c, n| {
         lower(&mut c.management.tls.limits.depth, Some(n))
     }),
+    reuse_sessions("management.ssl.reuse_sessions", |c, on| {
+        c.management.tls.limits.reuses_sessions = Some(on)
+    }),
+    KeySpec::absent(
+        "management.listener.ssl_opts.cacerts.$name",
+        &[],
+        ONLY_CA_FILE,
+    ),
     password("management.ssl.password", |c, text| {
         c.management_files.password = Some(text)
     }),
@@ -228,6 +236,9 @@ pub(super) const KEYS: &[KeySpec] = &[
     depth("management.listener.ssl_opts.depth", |c, n| {
         lower(&mut c.management.tls.limits.depth, Some(n))
     }),
+    reuse_sessions("management.listener.ssl_opts.reuse_sessions", |c, on| {
+        *c.management.tls.limits.reuses_sessions.get_or_insert(on) &= on
+    }),
     password("management.listener.ssl_opts.password", |c, text| {
         c.old_management_files.password = Some(text)
     }),
@@ -269,6 +280,9 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     depth("prometheus.ssl.depth", |c, n| {
         c.prometheus.tls.limits.depth = Some(n)
+    }),
+    reuse_sessions("prometheus.ssl.reuse_sessions", |c, on| {
+        c.prometheus.tls.limits.reuses_sessions = Some(on)
     }),
     password("prometheus.ssl.password", |c, text| {
         c.prometheus.tls.files.password = Some(text)

@@ -1,6 +1,7 @@
 //! The log.
 
 use super::KeySpec;
+use super::net::{ONLY_CA_FILE, client_limits, crl_check};
 use crate::LogFormat;
 use crate::draft::Draft;
 use crate::kind::Kind;
@@ -380,4 +381,11 @@ pub(super) const KEYS: &[KeySpec] = &[
         }),
         "Whether the server's certificate is verified; it is when not given.",
     ),
+    crl_check("log.syslog.ssl_options.crl_check", |c, mode| {
+        server(c).tls.files.crl_check = Some(mode.into())
+    }),
+    KeySpec::absent("log.syslog.ssl_options.cacerts.$name", &[], ONLY_CA_FILE),
 ];
+
+pub(super) const SYSLOG_LIMITS: &[KeySpec] =
+    client_limits!("log.syslog.ssl_options.", |c| server(c).tls);

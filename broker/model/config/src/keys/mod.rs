@@ -162,19 +162,22 @@ pub(crate) fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
         [
             cluster::KEYS,
             formation::ETCD,
+            formation::ETCD_LIMITS,
             formation::CONSUL,
+            formation::CONSUL_LIMITS,
             http::KEYS,
         ]
         .concat()
     });
     static LISTENERS: LazyLock<Vec<KeySpec>> =
         LazyLock::new(|| [net::KEYS, &protocols::TABLES.concat()].concat());
+    static LOG: LazyLock<Vec<KeySpec>> = LazyLock::new(|| [log::KEYS, log::SYSLOG_LIMITS].concat());
     [
         ("Listeners and sockets", LISTENERS.as_slice()),
         ("TLS", net::TLS_KEYS),
         ("Users and access", ACCESS.as_slice()),
         ("Limits and alarms", limits::KEYS),
-        ("Log", log::KEYS),
+        ("Log", LOG.as_slice()),
         ("Leveret's own", own::KEYS),
         ("Cluster, HTTP API and metrics", SERVICES.as_slice()),
         ("Accepted from RabbitMQ, without effect", accepted::KEYS),

@@ -15,6 +15,52 @@ pub(super) const PASSWORD: &str = "The password of the private key, if it is enc
 pub(super) const REVOCATION: &str = "Which of a peer's certificates are checked against [revocation lists](../operate/tls.md#revocation-lists); none when not given.";
 pub(super) const CRL_MODES: &[&str] = &["true", "peer", "best_effort", "false"];
 
+pub(super) const REUSE: &str = "Whether clients may [resume](../operate/tls.md#resumed-sessions) a TLS session; they may when not given.";
+pub(super) const SERVER_DEPTH: &str = "Intermediate certificates that the server's chain may have.";
+pub(super) const ONLY_CA_FILE: &str = "Give the certificates with `cacertfile`.";
+pub(super) const VERSION_NAMES: &[&str] = &["tlsv1.3", "tlsv1.2", "tlsv1.1", "tlsv1", "sslv3"];
+
+/// The keys below `$prefix` that limit the client whose settings are `$tls` of the draft `$draft`.
+macro_rules! client_limits {
+    ($prefix:literal, |$draft:ident| $tls:expr) => {{
+        use $crate::keys::net::{CIPHERS, DEPTH_MAX, SERVER_DEPTH, VERSION_NAMES};
+        &[
+            KeySpec::used(
+                concat!($prefix, "versions.$version"),
+                "",
+                Kind::OneOf(VERSION_NAMES, |$draft, name| {
+                    let version = $crate::TlsVersion::named(name);
+                    $tls.limits
+                        .allow_version(concat!($prefix, "versions"), version);
+                }),
+                "TLS versions to offer; both 1.2 and 1.3 when not given.",
+            ),
+            KeySpec::used(
+                concat!($prefix, "ciphers.$cipher"),
+                "",
+                Kind::Text(|$draft, names| {
+                    $tls.limits
+                        .allow_ciphers(concat!($prefix, "ciphers"), &names)
+                }),
+                CIPHERS,
+            ),
+            KeySpec::used(
+                concat!($prefix, "depth"),
+                "",
+                Kind::Int(0, DEPTH_MAX, "certificates", |$draft, depth| {
+                    $tls.limits.depth = Some(depth)
+                }),
+                SERVER_DEPTH,
+            ),
+        ]
+    }};
+}
+pub(super) use client_limits;
+
+pub(super) const fn reuse_sessions(name: &'static str, set: fn(&mut Draft, bool)) -> KeySpec {
+    KeySpec::used(name, "", Kind::Flag(set), REUSE)
+}
+
 pub(super) const fn password(name: &'static str, set: fn(&mut Draft, String)) -> KeySpec {
     KeySpec::used(name, "", Kind::Text(set), PASSWORD)
 }
@@ -230,6 +276,10 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         }),
         DEPTH,
     ),
+    reuse_sessions("ssl_options.reuse_sessions", |c, on| {
+        c.tls.limits.reuses_sessions = Some(on)
+    }),
+    KeySpec::absent("ssl_options.cacerts.$name", &[], ONLY_CA_FILE),
     password("ssl_options.password", |c, text| {
         c.tls.files.password = Some(text)
     }),

@@ -2,12 +2,13 @@
 
 use super::KeySpec;
 use super::net::{
-    CIPHERS, CRL_MODES, DEPTH, DEPTH_MAX, PASSWORD, REVOCATION, TIME_MS_MAX, buffer_bytes,
+    CIPHERS, CRL_MODES, DEPTH, DEPTH_MAX, PASSWORD, REUSE, REVOCATION, TIME_MS_MAX, buffer_bytes,
 };
 use crate::Protocol::{self, Amqp, Mqtt, Stomp, Stream, WebAmqp, WebMqtt, WebStomp};
 use crate::draft::Draft;
 use crate::kind::Kind::{
-    AddressOrNone, Bytes, Choice, Existing, Flag, Int, IntOrInfinity, Ip, Listen, OneOf, Text,
+    AddressOrNone, Bytes, Choice, Existing, Flag, Header, Int, IntOrInfinity, Ip, Listen, OneOf,
+    Text,
 };
 use crate::{CertLogin, ProtocolSettings, SanKind, TlsVersion};
 
@@ -125,6 +126,8 @@ macro_rules! web {
             "No list of origins, so pages of every origin may connect.";
         $key ".allow_origins.$name" = "", Text(|c, text| of(c, $p).origins.push(text)),
             "An origin whose pages may connect; all when not given.";
+        $key ".hsts.policy" = "", Header(|c, text| of(c, $p).hsts_policy = Some(text)),
+            "The `Strict-Transport-Security` header.";
         $key ".ws_opts.max_frame_size" = "infinity",
             IntOrInfinity(1, u64::MAX, "bytes", |c, n| of(c, $p).frame_bytes_max = n),
             "The largest WebSocket frame. The limits of the protocol inside always apply.";
@@ -145,6 +148,8 @@ macro_rules! web {
         $key ".ssl.crl_check" = "",
             OneOf(CRL_MODES, |c, mode| of(c, $p).tls.files.crl_check = Some(mode.into())),
             REVOCATION;
+        $key ".ssl.reuse_sessions" = "",
+            Flag(|c, on| of(c, $p).tls.limits.reuses_sessions = Some(on)), REUSE;
         $key ".ssl.depth" = "",
             Int(0, DEPTH_MAX, "certificates", |c, n| of(c, $p).tls.limits.depth = Some(n)), DEPTH;
         $key ".ssl.ciphers.$cipher" = "",

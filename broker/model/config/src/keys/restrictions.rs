@@ -304,4 +304,17 @@ pub(super) const KEYS: &[KeySpec] = &[
         SHOVEL_TLS,
     ),
     KeySpec::absent("amqp_client.ssl_options.versions.$version", &[], SHOVEL_TLS),
+    KeySpec::absent("amqp10_client.ssl_options.cacertfile", &[], SHOVEL_TLS),
+    KeySpec::absent("amqp10_client.ssl_options.cacerts.$name", &[], SHOVEL_TLS),
+    KeySpec::absent(
+        "amqp10_client.ssl_options.crl_check",
+        &["false"],
+        SHOVEL_TLS,
+    ),
+    KeySpec::absent("amqp10_client.ssl_options.depth", &[], SHOVEL_TLS),
+    KeySpec::absent(
+        "amqp10_client.ssl_options.versions.$version",
+        &[],
+        SHOVEL_TLS,
+    ),
 ];

@@ -9,7 +9,9 @@ use leveret_net::Locality;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, Response, create_response, write_response};
-use tungstenite::http::header::{AUTHORIZATION, ORIGIN, SEC_WEBSOCKET_PROTOCOL};
+use tungstenite::http::header::{
+    AUTHORIZATION, ORIGIN, SEC_WEBSOCKET_PROTOCOL, STRICT_TRANSPORT_SECURITY,
+};
 use tungstenite::http::{HeaderValue, StatusCode};
 
 use super::{Decoder, WebSocket};
@@ -106,6 +108,11 @@ fn respond(
         }
     }
     let mut response = create_response(request).map_err(bad_request)?;
+    if let Some(Ok(policy)) = service.hsts_policy.as_deref().map(HeaderValue::from_str) {
+        response
+            .headers_mut()
+            .insert(STRICT_TRANSPORT_SECURITY, policy);
+    }
     let known: &[&str] = match protocol {
         Protocol::WebAmqp => &["amqp", "AMQPWSB10"],
         Protocol::WebStomp => &["v12.stomp", "v11.stomp", "v10.stomp"],
