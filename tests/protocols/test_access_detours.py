@@ -161,6 +161,206 @@ def test_dead_letter_exchange_of_a_policy_is_not_checked(t):
     until(lambda: count(t, "secret") == 1, "the letter arrives")
 
 
+def forward(channel, queue, exchange, **arguments):
+    """Declares a queue that dead-letters each message at once."""
+    channel.queue_declare(queue, durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": exchange, **arguments})
+
+
+def by_exchange_binding(channel, source, target):
+    channel.exchange_declare(source, "fanout")
+    channel.exchange_bind(target, source)
+
+
+def by_alternate(channel, source, target):
+    channel.exchange_declare(source, arguments={"alternate-exchange": target})
+
+
+def by_dead_letter(channel, source, target):
+    channel.exchange_declare(source, "fanout")
+    forward(channel, f"{source}.relay", target)
+    channel.queue_bind(f"{source}.relay", source)
+
+
+def by_delay(channel, source, target):
+    channel.exchange_declare(source, "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    channel.exchange_bind(target, source)
+
+
+def by_header_of_a_dead_letter(channel, source, target):
+    channel.exchange_declare(f"{source}.headers", "headers")
+    channel.exchange_bind(target, f"{source}.headers", arguments={"x-match": "all-with-x", "x-first-death-reason": "expired"})
+    by_dead_letter(channel, source, f"{source}.headers")
+
+
+def by_letter_to_a_queue(channel, source, target):
+    channel.exchange_declare(source, "fanout")
+    forward(channel, f"{source}.last", target)
+    forward(channel, f"{source}.first", "", **{"x-dead-letter-routing-key": f"{source}.last"})
+    channel.queue_bind(f"{source}.first", source)
+
+
+ROUTES = [by_exchange_binding, by_alternate, by_dead_letter, by_delay, by_header_of_a_dead_letter, by_letter_to_a_queue]
+DELAY = {"x-delay": 1}
+
+
+@pytest.fixture
+def free(node):
+    """The user may do everything. The exchange `payments` fills the queue `bank`."""
+    with Tenant(Site(node, node)) as t:
+        t.api.put(f"/permissions/{t.vhost}/tenant", EVERYTHING)
+        t.queue("bank")
+        for exchange in "payments", "payroll":
+            t.admin.exchange_declare(exchange, "fanout")
+        t.admin.queue_bind("bank", "payments")
+        yield t
+
+
+def withdraw(t):
+    """Returns the output of the command."""
+    others = "^(?!payments|payroll|bank)"
+    return ctl(t.site.home.server, "set_permissions", "-p", t.vhost, "tenant", others, others, others)
+
+
+def take(t, queue):
+    with refusals_as_denied():
+        return t.channel().basic_get(queue, auto_ack=True)[2]
+
+
+@pytest.mark.parametrize("route", ROUTES)
+def test_withdrawn_write_ends_only_the_publishes_of_the_author(free, route):
+    t = free
+    route(channel := confirming(t), "own", "payments")
+    route(t.admin, "given", "payments")
+    publish(channel, "own", "k", **DELAY)
+    assert withdraw(t).count("to exchange 'payments': the user may not write") == 1
+    with pytest.raises(Denied, match=r"through its .* to exchange 'payments'"):
+        publish(channel, "own", "k", **DELAY)
+    publish(confirming(t), "given", "k", **DELAY)
+    publish(t.admin, "own", "k", **DELAY)
+    until(lambda: count(t, "bank") == 3, "the accepted messages arrive")
+
+
+@pytest.mark.parametrize("route", ROUTES)
+def test_withdrawn_read_ends_only_the_reads_of_the_author(free, route):
+    t = free
+    for builder, name in (t.channel(), "own"), (t.admin, "given"):
+        builder.exchange_declare(f"{name}.end", "fanout")
+        builder.queue_declare(name, durable=True)
+        builder.queue_bind(name, f"{name}.end")
+        route(builder, name, f"{name}.end")
+        builder.exchange_bind(name, "payroll")
+    assert withdraw(t).count("binding from exchange 'payroll'") == 1
+    publish(t.admin, "payroll", "k", **DELAY)
+    until(lambda: count(t, "own") and count(t, "given"), "the message arrives")
+    channel = t.channel()
+    channel.queue_declare("new", durable=True)
+    for request in lambda: take(t, "own"), lambda: channel.queue_bind("new", "own.end"), lambda: t.channel().exchange_delete("own"):
+        with pytest.raises(Denied, match="through its binding from exchange 'payroll' to exchange 'own'"), refusals_as_denied():
+            request()
+    assert take(t, "given") == t.admin.basic_get("own")[2] == b"m"
+
+
+def test_administrator_confirms_a_binding_by_making_it_again(free):
+    t = free
+    (channel := t.channel()).exchange_declare("own", "direct")
+    for key in "ab":
+        channel.queue_bind("bank", "own", key)
+    withdraw(t)
+    t.admin.queue_bind("bank", "own", "a")
+    publish(confirming(t), "own", "a")
+    with pytest.raises(Denied, match="through its binding from exchange 'own' to queue 'bank'"):
+        publish(confirming(t), "own", "b")
+    assert count(t, "bank") == 1
+
+
+def test_waiting_messages_get_no_way_into_a_withdrawn_route(free):
+    t = free
+    by_exchange_binding(channel := confirming(t), "old", "payments")
+    channel.queue_declare("held", durable=True, arguments={"x-dead-letter-exchange": "old"})
+    channel.exchange_declare("spare", "fanout")
+    by_dead_letter(channel, "own", "spare")
+    publish(channel, "", "held")
+    withdraw(t)
+    for request in (
+        lambda it: it.basic_get("held"),
+        lambda it: it.exchange_bind("old", "spare"),
+        lambda it: by_alternate(it, "new", "old"),
+        lambda it: forward(it, "new", "old"),
+    ):
+        with pytest.raises(Denied, match="through its binding from exchange 'old'"), refusals_as_denied():
+            request(t.channel())
+    # The connection caches this route.
+    publish(channel, "own", "k")
+    t.admin.exchange_bind("old", "spare")
+    with pytest.raises(Denied):
+        publish(channel, "own", "k")
+
+
+def test_commit_and_job_do_not_pass_a_withdrawn_route(free):
+    t = free
+    by_exchange_binding(channel := t.channel(), "own", "payments")
+    t.queue("q")
+    publish(t.admin, "", "q")
+    channel.tx_select()
+    publish(channel, "own", "k")
+    channel.queue_declare("q", passive=True)
+    withdraw(t)
+    with pytest.raises(Denied, match="through its binding"), refusals_as_denied():
+        channel.tx_commit()
+    with pytest.raises(Denied, match="through its binding"):
+        job(t, "move", destination={"exchange": "own", "routing_key": "k"})
+    assert (count(t, "bank"), count(t, "q")) == (0, 1)
+
+
+@pytest.mark.parametrize("route", [by_exchange_binding, by_alternate])
+def test_narrowed_topic_permission_keeps_the_messages_of_others(free, route):
+    t = free
+    route(t.channel(), "own", "amq.topic")
+    assert "only some keys" in ctl(t.site.home.server, "set_topic_permissions", "-p", t.vhost, "tenant", "amq.topic", "^a$", ".*")
+    with pytest.raises(Denied, match="topic 'b' .* through its"):
+        publish(confirming(t), "own", "b")
+    publish(t.admin, "own", "b")
+    assert count(t) == 1
+
+
+def test_routes_of_a_deleted_user_keep_working(node):
+    with Tenant(Site(node, node, user="leaver")) as t:
+        t.api.put("/users/leaver", {"password": "secret", "tags": ""})
+        t.api.put(f"/permissions/{t.vhost}/leaver", EVERYTHING)
+        by_dead_letter(channel := t.channel(), "own", "amq.fanout")
+        channel.queue_bind("seen", "amq.fanout")
+        t.api.delete("/users/leaver")
+        publish(t.admin, "own", "k")
+        until(lambda: count(t) == 1, "the message arrives")
+
+
+@pytest.mark.parametrize("exchange", ["amq.topic", "OTHER"])
+def test_backend_is_asked_for_the_key_of_a_dead_letter(node, exchange):
+    with Tenant(Site(node, node, "service", user="web")) as t:
+        t.names |= {"OTHER": "OTHER", "QUEUE": "*"}
+        by_exchange_binding(t.admin, "OTHER", "amq.topic")
+        t.grant(["configure QUEUE", "read QUEUE", "write QUEUE", "write KEY"])
+        for queue in "ab":
+            forward(t.channel(), queue, exchange)
+        publish(confirming(t), "", "a")
+        for key, headers in ("b", {}), ("a", {"BCC": ["b"]}):
+            with pytest.raises(Denied, match="topic 'b' .* dead-letter route"):
+                publish(confirming(t), "", key, **headers)
+        until(lambda: count(t) == 1, "the allowed letter arrives")
+
+
+def test_backend_is_asked_for_the_routes_of_its_user(node):
+    with Tenant(Site(node, node, "service", user="web")) as t:
+        t.names["OTHER"] = "amq.fanout"
+        t.queue("q")
+        t.grant(["read OTHER", "write QUEUE"])
+        t.channel().queue_bind("q", "amq.fanout")
+        t.grant(["write OTHER", "read QUEUE"])
+        for request in lambda: publish(confirming(t), "amq.fanout", "k"), lambda: take(t, "q"):
+            with pytest.raises(Denied, match="through its binding"):
+                request()
+
+
 @pytest.mark.parametrize("exchange", [EVENTS, LOG])
 def test_events_and_log_lines_need_a_tag(node, exchange):
     def set_tags(tags):

@@ -226,13 +226,15 @@ WITHDRAWALS = {
     "clear permissions": (("delete", "/permissions/%/@"), ALL, ALL, ALL - REQUESTS),
     "narrow topic read": (("put", "/topic-permissions/%/@", TOPICS | {"read": "^other$"}), SUBSCRIBERS, NONE, NONE),
     "narrow topic write": (("put", "/topic-permissions/%/@", TOPICS | {"write": "^other$"}), NONE, ALL - {"stream"}, NONE),
+    "lose the source of an own route": (("put", "/permissions/%/@", EVERYTHING | {"read": "^(?!payroll)"}), ALL, NONE, NONE),
+    "lose the destination of an own route": (("put", "/permissions/%/@", EVERYTHING | {"write": "^(?!payments)"}), NONE, ALL - {"stream"}, NONE),
     "remove the tags": (("put", "/users/@", {"password": SECRET, "tags": ""}), {"HTTP"}, {"HTTP"}, REQUESTS),
     "change the password": (("put", "/users/@", {"password": "other", "tags": "administrator"}), {"HTTP"}, REQUESTS, ALL),
     "clear the password": (("put", "/users/@", {"password_hash": "", "tags": "administrator"}), {"HTTP"}, REQUESTS, ALL),
     "delete the user": (("delete", "/users/@"), ALL, ALL, ALL),
     "delete the virtual host": (("delete", "/vhosts/%"), ALL, ALL, ALL - REQUESTS),
 }
-IN_THE_GATE = ("narrow read", "narrow topic read", "clear permissions", "remove the tags")
+IN_THE_GATE = ("narrow read", "narrow topic read", "clear permissions", "remove the tags", "lose the source of an own route", "lose the destination of an own route")
 
 
 def change(t, method, path, *body):
@@ -250,6 +252,12 @@ def check_every_way_in(three, withdrawal):
     request, lose_read, lose_write, lose_login = WITHDRAWALS[withdrawal]
     with tenant(three, withdrawal.replace(" ", "-"), "administrator") as t:
         t.queue("out", "out")
+        if withdrawal.endswith("an own route"):
+            builder = t.channel()
+            for exchange in "payroll", "payments":
+                builder.exchange_declare(exchange, "fanout")
+            builder.exchange_bind("amq.topic", "payroll")
+            builder.exchange_bind("payments", "amq.topic", "#")
         ways = {name: Protocol(t, kind) for name, kind in CLIENTS.items()} | {name: kind(t) for name, kind in OTHERS.items()}
         change(t, *request)
         for name in sorted(lose_read):

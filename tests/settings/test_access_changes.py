@@ -35,3 +35,24 @@ def test_affected_users_are_named_until_the_finalize(launch):
         assert named() == [EXPECTED, EXPECTED]
         ctl(node, "finalize_upgrade")
         assert named() == [set(), set()]
+
+
+def test_routes_beyond_the_permissions_are_named_until_the_finalize(launch):
+    node, api, _ = management.start(launch, "routes")
+    with node:
+        api.put("/users/ann", {"password": "secret", "tags": "management"})
+        api.put("/permissions/%2F/ann", dict.fromkeys(("configure", "write", "read"), ".*"))
+        api.user("ann").put("/exchanges/%2F/own", {"type": "direct", "durable": True, "arguments": {"alternate-exchange": "amq.fanout"}})
+        api.user("ann").post("/bindings/%2F/e/amq.direct/e/own", {"routing_key": ""})
+        ctl(node, "set_permissions", "ann", "^own$", "^own$", "^own$")
+        node.stop()
+        (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
+        node.start()
+
+        def named():
+            report = ctl(node, "doctor", "--formatter", "json", code=None)
+            return [route in report for route in ("route from exchange 'own' to exchange 'amq.fanout'", "binding from exchange 'amq.direct' to exchange 'own'")]
+
+        assert named() == [True, True]
+        ctl(node, "finalize_upgrade")
+        assert named() == [False, False]

@@ -39,6 +39,8 @@ fn bound(kind: &str, binding: impl Fn(usize) -> (String, Arguments)) -> Topology
             routing_key: Key::from(key.as_str()),
             arguments,
             connection: None,
+            author: None,
+            takes_over: false,
         };
         apply(&mut topology, Command::Bind(bind));
     }

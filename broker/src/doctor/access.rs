@@ -17,4 +17,9 @@ pub(super) fn gather(node: &Node, facts: &mut Facts) {
             .flat_map(|vhost| topology.access_changes(vhost));
         facts.access_changes = changes.collect();
     }
+    if !ClusterFeature::RouteAuthors.is_in(version) {
+        let vhosts = topology.vhosts();
+        let changes = vhosts.flat_map(|vhost| topology.route_changes(vhost));
+        facts.access_changes.extend(changes);
+    }
 }

@@ -169,6 +169,8 @@ features! {
         GivenBackMessages = 11,
         /// The metadata records who has built each route.
         RouteAuthors = 11,
+        /// A password that is set as a hash may keep the user's old password.
+        KeptRotations = 11,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that

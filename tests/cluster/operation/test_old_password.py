@@ -1,5 +1,7 @@
 """A user has two passwords for a while: `change_password --keep-old`, `list_old_password_clients` and `clear_old_password`."""
 
+import base64
+import hashlib
 import json
 import shlex
 import socket
@@ -128,6 +130,48 @@ def test_other_changes_of_the_password_end_the_old_one(cached, name):
     ctl(node, "change_password", name, "first", "--keep-old")
     ctl(node, "clear_old_password", name)
     assert working(node, name, "first", "second", "third") == ["first"]
+
+
+def hashed(password):
+    salt = b"salt"
+    return {"password_hash": base64.b64encode(salt + hashlib.sha256(salt + password.encode()).digest()).decode()}
+
+
+def test_repeated_password_does_not_end_a_rotation(cached, name, tmp_path):
+    node, api, both = cached.server, cached.api, ["first", "second"]
+
+    def by_import(fields):
+        (path := tmp_path / "users.json").write_text(json.dumps({"users": [{"name": name, "tags": "", **fields}]}))
+        ctl(node, "import_definitions", str(path))
+
+    add_user(node, name, "first")
+    for send in by_import, lambda fields: api.put(f"/users/{name}", {"tags": "", **fields}):
+        ctl(node, "change_password", name, "first")
+        exported = {"password_hash": api.get(f"/users/{name}").json["password_hash"]}
+        ctl(node, "change_password", name, "second", "--keep-old")
+        for fields in {"password": "second"}, {"password": "first"}, exported, hashed("second"):
+            send(fields)
+            assert working(node, name, *both) == both, fields
+        ctl(node, "clear_old_password", name)
+        assert working(node, name, *both) == ["second"]
+    ctl(node, "change_password", name, "first", "--keep-old")
+    by_import({"password": "third"})
+    assert working(node, name, *both, "third") == ["third"]
+    assert "its old password still works" in node.log() and "its old password has ended" in node.log()
+
+
+def test_start_with_the_new_password_in_the_definitions_keeps_the_old_one(launch, tmp_path):
+    def write(password):
+        permissions = {"user": "nova", "vhost": "/", "configure": "", "write": "", "read": ""}
+        path.write_text(json.dumps({"vhosts": [{"name": "/"}], "users": [{"name": "nova", "password": password}], "permissions": [permissions]}))
+
+    path = tmp_path / "definitions.json"
+    write("first")
+    with launch("loaded", load_definitions=str(path)).start() as node:
+        ctl(node, "change_password", "nova", "second", "--keep-old")
+        write("second")
+        node.stop()
+        assert working(node.start(), "nova", "first", "second") == ["first", "second"]
 
 
 def test_plain_change_warns_of_the_connections_that_it_locks_out(cached, name):

@@ -86,6 +86,7 @@ impl DefaultContent {
                 ),
                 must_be_new: false,
                 must_exist: false,
+                keeps_rotation: false,
             }),
             Command::PutVhost(PutVhost {
                 name: vhost.clone(),

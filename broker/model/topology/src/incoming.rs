@@ -15,7 +15,7 @@ struct ByKey(Arc<Binding>);
 
 impl ByKey {
     fn rank(&self) -> (&Key, u64, &Name, *const Binding) {
-        let Binding { id, created } = &*self.0;
+        let Binding { id, created, .. } = &*self.0;
         (&id.routing_key, *created, &id.source, Arc::as_ptr(&self.0))
     }
 }
@@ -66,7 +66,12 @@ impl Incoming {
             routing_key: key.clone(),
             arguments: Arguments::new(),
         };
-        let from = self.0.range(ByKey(Arc::new(Binding { id, created: 0 }))..);
+        let first = Binding {
+            id,
+            created: 0,
+            author: None,
+        };
+        let from = self.0.range(ByKey(Arc::new(first))..);
         let found = from.take_while(|entry| entry.0.id.routing_key == *key);
         found.map(|entry| entry.0.clone()).collect()
     }

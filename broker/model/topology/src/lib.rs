@@ -90,7 +90,7 @@ pub use history::is_history_queue;
 pub use like::LikePattern;
 pub use limits::VhostLimits;
 pub use model::{
-    Arguments, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,
+    Arguments, Author, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,
     ExchangeInfo, ExchangePlugin, ExchangeType, ForgottenNode, Formed, HaMode, Key, Name, NodeInfo,
     NodeState, Overflow, OwnerId, QueueId, QueueInfo, QueueType, Resource, ResourceKind,
     strip_cr_lf,

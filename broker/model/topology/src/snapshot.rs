@@ -103,6 +103,8 @@ struct ExchangeRecord {
     arguments: Arguments,
     #[serde(default)]
     declared_by: Option<Name>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    alternate_takes_all_keys: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -341,6 +343,7 @@ impl From<&ExchangeInfo> for ExchangeRecord {
             internal: info.internal,
             arguments: info.arguments.clone(),
             declared_by: info.declared_by.clone(),
+            alternate_takes_all_keys: info.alternate_takes_all_keys,
         }
     }
 }
@@ -424,8 +427,7 @@ fn restore_binding(
     if vhost.binding(id).is_some() {
         return Err(contradiction(format!("two bindings {id:?}")));
     }
-    let id = vhost.with_own_names(binding.id);
-    vhost.insert_binding(Arc::new(Binding { id, ..binding }), outcome);
+    vhost.insert_binding(binding, outcome);
     Ok(())
 }
 
@@ -441,6 +443,7 @@ impl ExchangeRecord {
             plugin: self.plugin,
             arguments: self.arguments,
             declared_by: self.declared_by,
+            alternate_takes_all_keys: self.alternate_takes_all_keys,
             policy: None,
             operator_policy: None,
             alternate_exchange: None,

@@ -14,16 +14,16 @@ use std::sync::Arc;
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde_json::Value;
 
-use crate::access::{TopicPermissions, User, UserPermissions};
+use crate::access::{Route, RouteIndex, TopicPermissions, User, UserPermissions};
 use crate::incoming::Incoming;
 use crate::limits::VhostLimits;
 use crate::model::{
-    Binding, BindingId, Destination, EffectiveQueueSettings, ExchangeInfo, ForgottenNode, Formed,
-    Name, NodeInfo, OwnerId, QueueId, QueueInfo, QueueType,
+    Author, Binding, BindingId, Destination, EffectiveQueueSettings, ExchangeInfo, ForgottenNode,
+    Formed, Name, NodeInfo, OwnerId, QueueId, QueueInfo, QueueType,
 };
 use crate::outcome::{BindingChange, Outcome};
 use crate::policy::PolicySet;
-use crate::routing::{Exchanges, Matcher, Queues, Target};
+use crate::routing::{Exchanges, Matcher, Queues, Target, Targets};
 
 /// The metadata state machine. See the [crate documentation](crate).
 #[derive(Debug, Default)]
@@ -79,6 +79,7 @@ pub struct VHost {
     pub(crate) incoming: FxHashMap<Destination, Incoming>,
     /// The most recently computed settings, kept for sharing. Consecutive queues are usually alike.
     pub(crate) recent_settings: Arc<EffectiveQueueSettings>,
+    pub(crate) routes: RouteIndex,
     pub(crate) dedup: crate::dedup::DedupIndex,
     pub(crate) stored: crate::stored::StoredState,
 }
@@ -89,6 +90,8 @@ pub(crate) struct ExchangeEntry {
     pub info: Arc<ExchangeInfo>,
     pub matcher: Matcher,
     pub bindings: FxHashSet<ById>,
+    /// The destinations of each user's bindings.
+    pub targets_by_author: FxHashMap<Name, Targets>,
     /// The name of the delay queue of a delayed exchange.
     pub delay_queue: Option<Name>,
     /// The name of the history queue of a recent-history exchange.
@@ -142,12 +145,20 @@ impl VHost {
             ownerless: FxHashSet::default(),
             incoming: FxHashMap::default(),
             recent_settings: Arc::default(),
+            routes: RouteIndex::default(),
             dedup: Default::default(),
             stored: Default::default(),
         }
     }
 
-    fn target(&self, destination: &Destination) -> Option<Target> {
+    pub(crate) fn destination(&self, target: Target) -> Destination {
+        match target {
+            Target::Queue(slot) => Destination::Queue(self.queues[slot].name.clone()),
+            Target::Exchange(slot) => Destination::Exchange(self.exchanges[slot].info.name.clone()),
+        }
+    }
+
+    pub(crate) fn target(&self, destination: &Destination) -> Option<Target> {
         match destination {
             Destination::Queue(name) => self.queues.slot(name).map(Target::Queue),
             Destination::Exchange(name) => self.exchanges.slot(name).map(Target::Exchange),
@@ -161,10 +172,12 @@ impl VHost {
             info: info.clone(),
             matcher,
             bindings: FxHashSet::default(),
+            targets_by_author: FxHashMap::default(),
             delay_queue: info.delay_queue(),
             history_queue: info.history_queue(),
         };
         self.exchanges.insert(info.name.clone(), entry);
+        self.routes.replace(None, Route::of_exchange(&info));
         self.dedup.add_exchange(&info);
         outcome.exchanges_created.push(info);
         outcome.changed = true;
@@ -191,6 +204,7 @@ impl VHost {
         if let Some(queue) = info.own_queue() {
             self.take_queue(&queue, emptied, outcome);
         }
+        self.routes.replace(Route::of_exchange(&info), None);
         self.dedup.remove_exchange(&info);
         outcome.exchanges_deleted.push(info);
         outcome.changed = true;
@@ -234,6 +248,7 @@ impl VHost {
             self.ownerless.insert(info.name.clone());
         }
         self.queues.insert(info.name.clone(), info.clone());
+        self.routes.replace(None, Route::of_queue(&info));
         self.index_dedup(&info);
         outcome.queues_created.push(info);
         outcome.changed = true;
@@ -254,6 +269,7 @@ impl VHost {
         self.detach_incoming(Destination::Queue(info.name.clone()), emptied, outcome);
         self.queues.remove(name);
         self.ownerless.remove(name);
+        self.routes.replace(Route::of_queue(&info), None);
         self.dedup.remove_queue(info.id);
         outcome.queues_deleted.push(info);
         outcome.changed = true;
@@ -276,7 +292,7 @@ impl VHost {
 
     /// Makes `id` share the name strings of its source and destination, so that thousands of
     /// bindings do not each hold a copy.
-    pub(crate) fn with_own_names(&self, id: BindingId) -> BindingId {
+    fn with_own_names(&self, id: BindingId) -> BindingId {
         let exchange = |name: Name| match self.exchanges.get(&name) {
             Some(entry) => entry.info.name.clone(),
             None => name,
@@ -296,7 +312,12 @@ impl VHost {
     }
 
     /// Adds a new binding. Its source and destination must exist.
-    pub(crate) fn insert_binding(&mut self, binding: Arc<Binding>, outcome: &mut Outcome) {
+    pub(crate) fn insert_binding(&mut self, mut binding: Binding, outcome: &mut Outcome) {
+        binding.id = self.with_own_names(binding.id);
+        if let Some(author) = &mut binding.author {
+            author.user = self.routes.shared_name(&author.user);
+        }
+        let binding = Arc::new(binding);
         let Some(target) = self.target(&binding.id.destination) else {
             return;
         };
@@ -305,6 +326,11 @@ impl VHost {
         };
         entry.matcher.add(&binding, target);
         entry.bindings.insert(ById(binding.clone()));
+        if let Some(author) = &binding.author {
+            let targets = entry.targets_by_author.entry(author.user.clone());
+            targets.or_default().add(target);
+            self.routes.add_author(author.user.clone());
+        }
         if entry.delay_queue.is_some() {
             self.set_exchange_ending(&binding.id.source, false, outcome);
         }
@@ -325,6 +351,23 @@ impl VHost {
         self.auto_delete(vec![binding.id.source.clone()], outcome);
     }
 
+    /// Gives a binding another author. No route changes, so `outcome` lists no binding.
+    pub(crate) fn replace_author(
+        &mut self,
+        binding: &Arc<Binding>,
+        author: Option<Author>,
+        outcome: &mut Outcome,
+    ) {
+        let replacement = Binding {
+            author,
+            ..Binding::clone(binding)
+        };
+        self.detach(binding, &mut Outcome::default());
+        self.insert_binding(replacement, &mut Outcome::default());
+        outcome.access_changed = true;
+        outcome.changed = true;
+    }
+
     fn detach(&mut self, binding: &Arc<Binding>, outcome: &mut Outcome) {
         let destination = &binding.id.destination;
         let target = self.target(destination);
@@ -333,6 +376,15 @@ impl VHost {
             && entry.bindings.remove(&binding.id)
         {
             entry.matcher.remove(binding, target);
+            if let Some(author) = &binding.author
+                && let Some(targets) = entry.targets_by_author.get_mut(&author.user)
+            {
+                targets.remove(target);
+                if targets.is_empty() {
+                    entry.targets_by_author.remove(&author.user);
+                }
+                self.routes.remove_author(&author.user);
+            }
         }
         if let Some(incoming) = self.incoming.get_mut(destination) {
             incoming.remove(binding);
@@ -357,7 +409,7 @@ impl VHost {
 /// Bindings in the order of their creation. One command creates all bindings of a super stream, so
 /// their destinations and keys decide, and every replica has the same order.
 pub(crate) fn in_order(bindings: impl Iterator<Item = Arc<Binding>>) -> Vec<Arc<Binding>> {
-    fn rank(Binding { id, created }: &Binding) -> impl Ord {
+    fn rank(Binding { id, created, .. }: &Binding) -> impl Ord {
         (*created, &id.destination, &id.routing_key)
     }
     let mut bindings: Vec<_> = bindings.collect();
@@ -421,6 +473,7 @@ impl Topology {
         let mut queues = 0;
         for (name, vhost) in &self.vhosts {
             assert_eq!(name, &vhost.name);
+            assert_eq!(vhost.routes, RouteIndex::of(vhost));
             queues += vhost.queues.len();
             let mut bindings = 0;
             for entry in vhost.exchanges.iter() {

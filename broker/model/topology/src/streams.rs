@@ -93,6 +93,8 @@ impl DeclareSuperStream {
                 routing_key: key.as_str().into(),
                 arguments: [(PARTITION_ORDER, FieldValue::Long(order))].into(),
                 connection: None,
+                author: self.user.clone().map(crate::Author::named),
+                takes_over: false,
             })
     }
 }

@@ -102,6 +102,8 @@ pub(crate) fn bind(source: &str, queue: &str, key: &str) -> ChangeBinding {
         routing_key: Key::from(key),
         arguments: Arguments::new(),
         connection: None,
+        author: None,
+        takes_over: false,
     }
 }
 

@@ -258,6 +258,7 @@ fn declare_exchange(exchange: &ExchangeInfo) -> Command {
         internal: exchange.internal,
         arguments: exchange.arguments.clone(),
         user: exchange.declared_by.clone(),
+        alternate_takes_all_keys: exchange.alternate_takes_all_keys,
         keep_existing: true,
         ..DeclareExchange::new(&exchange.vhost, &exchange.name, exchange.type_name())
     })

@@ -3,7 +3,7 @@
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{OperationError, PermissionKind, PermissionsHandle};
 use leveret_node::Node;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::operations::{CliBackend, as_term, changed, operations, worded};
 use super::{Result, arg, rows};
@@ -19,8 +19,31 @@ fn find<'a>(node: &'a Node, request: &Request) -> Result<PermissionsHandle<CliBa
     })
 }
 
+/// The output of a change of permissions, after which `routes` exceed them.
+fn warn_of_routes(node: &Node, routes: Vec<String>) -> Result {
+    if routes.is_empty() {
+        return Ok(Output::Done.into());
+    }
+    let warning = "the user has built routes that exceed its permissions. They keep working for \
+                   other users, but its own requests that need them are refused. Delete them, or \
+                   build them again as an administrator";
+    let line = |route: &String| format!("  {}\n", route.replace(char::is_control, "?"));
+    let lines: String = routes.iter().map(line).collect();
+    let report = Output::Report {
+        text: format!("Warning: {warning}:\n{lines}"),
+        value: json!({"node": node.name(), "result": "ok", "warning": warning, "routes": routes}),
+    };
+    Ok(report.into())
+}
+
+fn set_patterns(node: &Node, request: &Request) -> Result<Vec<String>> {
+    let permissions = find(node, request)?;
+    let set = permissions.set(arg(request, 1)?, arg(request, 2)?, arg(request, 3)?);
+    set.map_err(worded)
+}
+
 pub fn set(node: &Node, request: &Request) -> Result {
-    changed(find(node, request)?.set(arg(request, 1)?, arg(request, 2)?, arg(request, 3)?))
+    warn_of_routes(node, set_patterns(node, request)?)
 }
 
 /// `set_permissions_globally`: sets the same permissions in each virtual host that exists now.
@@ -31,11 +54,14 @@ pub fn set_globally(node: &Node, request: &Request) -> Result {
             .map(|vhost| vhost.name().to_string()),
     );
     let mut in_vhost = request.clone();
+    let mut routes = Vec::new();
     for vhost in vhosts {
-        in_vhost.options.insert("vhost".to_owned(), vhost);
-        set(node, &in_vhost)?;
+        in_vhost.options.insert("vhost".to_owned(), vhost.clone());
+        for route in set_patterns(node, &in_vhost)? {
+            routes.push(format!("in vhost '{vhost}', {route}"));
+        }
     }
-    Ok(Output::Done.into())
+    warn_of_routes(node, routes)
 }
 
 pub fn clear(node: &Node, request: &Request) -> Result {
@@ -43,7 +69,9 @@ pub fn clear(node: &Node, request: &Request) -> Result {
 }
 
 pub fn set_topic(node: &Node, request: &Request) -> Result {
-    changed(find(node, request)?.set_topic(arg(request, 1)?, arg(request, 2)?, arg(request, 3)?))
+    let permissions = find(node, request)?;
+    let set = permissions.set_topic(arg(request, 1)?, arg(request, 2)?, arg(request, 3)?);
+    warn_of_routes(node, set.map_err(worded)?)
 }
 
 pub fn clear_topic(node: &Node, request: &Request) -> Result {

@@ -198,6 +198,7 @@ impl MetadataLog {
             Command::SetTopicPermissions(set) => (Some(&set.user), Some(&set.vhost)),
             Command::PutUser(put) if put.tags.is_some() => (Some(&put.name), None),
             Command::Bind(bind) if bind.is_from_broker_output() => (None, Some(&bind.vhost)),
+            Command::SetClusterVersion(_) | Command::SetStandaloneVersion(_) => (None, None),
             _ => return,
         };
         let connections = &self.base.connections;

@@ -8,9 +8,9 @@ use leveret_bytes::ClusterFeature;
 use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
 use leveret_topology::{
-    Actor, Arguments, ChangeBinding, Command, DeclareExchange, DeclareQueue, DeleteExchange,
-    DeleteQueue, Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType, Refusal,
-    Resource, in_use, not_empty,
+    Actor, Arguments, Author, ChangeBinding, Command, DeclareExchange, DeclareQueue,
+    DeleteExchange, DeleteQueue, Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType,
+    Refusal, Resource, in_use, not_empty, setting,
 };
 
 use super::audit::Discard;
@@ -92,7 +92,10 @@ impl ClientSession {
     /// Declares an exchange, or checks that the existing one is equivalent.
     pub fn declare_exchange(&mut self, spec: ExchangeSpec) -> Result<Option<Location>, Fault> {
         self.await_metadata()?;
+        let alternate = spec.arguments.get(setting::ALTERNATE_EXCHANGE.argument);
+        let alternate = alternate.and_then(|value| value.as_text());
         let declare = DeclareExchange {
+            alternate_takes_all_keys: alternate.is_some_and(|name| !self.has_limited_keys(name)),
             durable: spec.durable,
             auto_delete: spec.auto_delete,
             internal: spec.internal,
@@ -173,9 +176,14 @@ impl ClientSession {
     /// Adds a binding unless it exists.
     pub fn bind(&mut self, spec: BindingSpec) -> Result<Option<Location>, Fault> {
         self.await_metadata()?;
-        let change = self.binding(spec);
-        let is_new = self.has_proposed()
-            || !self.check(|topology, actor| topology.check_bind(&change, Some(actor)))?;
+        let mut change = self.binding(spec);
+        let mut is_new = true;
+        if !self.has_proposed() {
+            (is_new, change.takes_over) = self.check(|topology, actor| {
+                let exists = topology.check_bind(&change, Some(actor))?;
+                Ok((!exists, topology.takes_binding_over(actor, &change)))
+            })?;
+        }
         let history = self
             .base
             .topology()
@@ -185,7 +193,7 @@ impl ClientSession {
         let key = change.routing_key.clone();
         let record = match history.filter(|_| is_new) {
             Some(history) => self.bind_with_history(change, history)?,
-            None => self.propose_if(is_new, Command::Bind(change))?,
+            None => self.propose_if(is_new || change.takes_over, Command::Bind(change))?,
         };
         self.remember_binding(source, destination, key);
         Ok(record)
@@ -205,7 +213,19 @@ impl ClientSession {
         self.parts.metadata.unsynced_change()
     }
 
+    /// Whether stored topic permissions let the user write only some keys to `exchange`.
+    fn has_limited_keys(&self, exchange: &str) -> bool {
+        let topology = self.base.topology();
+        let vhost = topology.vhost(&self.principal.vhost);
+        vhost.is_some_and(|vhost| vhost.limits_writes(&self.principal.user, exchange))
+    }
+
     pub(super) fn binding(&self, spec: BindingSpec) -> ChangeBinding {
+        let author = Author {
+            user: self.principal.user.clone(),
+            had_limited_keys: matches!(&spec.destination, Destination::Exchange(name)
+                if self.has_limited_keys(name)),
+        };
         ChangeBinding {
             vhost: self.principal.vhost.clone(),
             source: spec.source,
@@ -213,6 +233,8 @@ impl ClientSession {
             routing_key: spec.key,
             arguments: Arguments::from(spec.arguments),
             connection: Some(self.id),
+            author: Some(author),
+            takes_over: false,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The bindings through which a connection fills the queues that it reads.
 //!
-//! The metadata does not record who has made a binding, and a consumer needs no permission for the
-//! bindings of others. A connection therefore remembers those that it has made or asked for. An MQTT
+//! A consumer needs no permission for the bindings of other users, unless it has asked for them. The
+//! metadata records one author of a binding, so a connection remembers its own requests. An MQTT
 //! connection remembers none, because each binding from its exchange is one of its subscriptions.
 
 use leveret_topology::{Actor, Destination, Key, Name, Refusal, Resource, Topology, VHost};

@@ -33,6 +33,8 @@ pub(crate) struct RouteCache {
     checked: FxHashMap<Box<[u8]>, Checked>,
     /// The number of queues in all cached routes.
     total_queues: usize,
+    /// Any change of the topology empties the cache.
+    pub follows_any_change: bool,
 }
 
 impl RouteCache {
@@ -83,7 +85,8 @@ impl RouteCache {
 
     #[cold]
     fn drop_changed<'a>(&mut self, changes: Option<impl Iterator<Item = &'a Changed>>) {
-        let Some(changes) = changes.filter(|_| !self.routes.is_empty()) else {
+        let Some(changes) = changes.filter(|_| !self.routes.is_empty() && !self.follows_any_change)
+        else {
             return self.clear();
         };
         // Checks for duplicates may depend on objects outside their route.
@@ -196,6 +199,7 @@ impl RouteCache {
         self.last_key.clear();
         self.last = None;
         self.total_queues = 0;
+        self.follows_any_change = false;
         self.checked = FxHashMap::default();
         self.exchanges = FxHashSet::default();
         if self.routes.capacity() > 64 {

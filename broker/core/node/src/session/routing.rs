@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use leveret_topology::{
-    Budget, Name, Permission, Publication, QueueInfo, Refusal, Routing, check_exclusive_access,
+    Budget, Name, Permission, Publication, QueueInfo, Refusal, Resource, Routing,
+    check_exclusive_access,
 };
 
 use super::ClientSession;
@@ -19,10 +20,12 @@ pub(crate) fn queue_to_consume(
     name: &Name,
 ) -> Result<Arc<QueueInfo>, Refusal> {
     let topology = client.base.topology();
-    let resource = leveret_topology::Resource::queue(&client.principal.vhost, name);
-    topology.check_permission(&client.actor(&[]), resource, Permission::Read)?;
+    let resource = Resource::queue(&client.principal.vhost, name);
+    let variables = client.variables();
+    let actor = client.actor(&variables);
+    topology.check_permission(&actor, resource, Permission::Read)?;
     if client.own_bindings.is_suspect() {
-        client.check_own_bindings(&topology, &client.actor(&client.variables()), name)?;
+        client.check_own_bindings(&topology, &actor, name)?;
     }
     let queue = topology.expect_queue(&client.principal.vhost, name)?;
     check_exclusive_access(queue, Some(client.id))?;
@@ -30,8 +33,19 @@ pub(crate) fn queue_to_consume(
     Ok(queue.clone())
 }
 
-/// Routes a publish. Returns the target queues, their checks for duplicates, and whether the route
-/// may be cached.
+/// For how long a route stays valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Validity {
+    /// It depends on more than the routing keys, and may not be cached.
+    OneMessage,
+    /// Its permission depends on the routes of dead letters, whose changes are not recorded.
+    UntilAnyChange,
+    /// It stays until one of its exchanges or queues changes.
+    UntilOwnChange,
+}
+
+/// Routes a publish. Returns the target queues, their checks for duplicates, and the route's
+/// validity.
 ///
 /// # Errors
 /// Refuses with 403 or 404, as RabbitMQ does, and with 406 if the work exceeds `budget`.
@@ -42,7 +56,7 @@ pub(crate) fn route(
     extra_keys: &[&[u8]],
     attributes: &Attributes<'_>,
     budget: &mut Budget,
-) -> Result<(Route, Option<Arc<DuplicateChecks>>, bool), Refusal> {
+) -> Result<(Route, Option<Arc<DuplicateChecks>>, Validity), Refusal> {
     let exchange = String::from_utf8_lossy(exchange);
     let base = &client.base;
     let variables = client.variables();
@@ -84,10 +98,22 @@ pub(crate) fn route(
     });
     checked?;
     finished.ok_or_else(|| Budget::refusal(vhost, &exchange))?;
-    // Another user may have made the refused binding, so it fails no message that has a queue.
+    let entry = Resource::exchange(vhost, &exchange);
+    let allowed = base.long_work.run(budget, |budget| {
+        (base.topology()).check_routes_of_message(&actor, entry, publication, budget)
+    });
+    let depends_on_dead_letters = allowed.ok_or_else(|| Budget::refusal(vhost, &exchange))??;
+    // Another user has made the refused binding, so it fails no message that has a queue.
     if let Some(refusal) = routing.refusal.filter(|_| routing.queues.is_empty()) {
         return Err(refusal);
     }
     let checks = DuplicateChecks::of(routing.rules);
-    Ok((routing.queues.into(), checks, routing.is_stable))
+    let validity = if !routing.is_stable {
+        Validity::OneMessage
+    } else if depends_on_dead_letters {
+        Validity::UntilAnyChange
+    } else {
+        Validity::UntilOwnChange
+    };
+    Ok((routing.queues.into(), checks, validity))
 }

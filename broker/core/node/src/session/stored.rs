@@ -296,9 +296,8 @@ impl ClientSession {
         self.await_metadata()?;
         let (vhost, key) = (self.principal.vhost.clone(), message.key.as_bytes());
         self.check(|topology, actor| {
-            topology
-                .check_publish(actor, &vhost, exchange, key)
-                .map(drop)
+            let exchange = topology.check_publish(actor, &vhost, exchange, key)?;
+            topology.check_routing_key(actor, exchange.resource(), key)
         })
     }
 

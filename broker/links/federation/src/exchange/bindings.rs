@@ -268,7 +268,11 @@ mod tests {
                     routing_key: (*key).into(),
                     arguments: Default::default(),
                 };
-                Arc::new(Binding { id, created: 0 })
+                Arc::new(Binding {
+                    id,
+                    created: 0,
+                    author: None,
+                })
             };
             let bindings: Vec<_> = bindings.iter().map(binding).collect();
             let methods = bound.update(&route, &bindings);

@@ -1,4 +1,4 @@
-//! Finds the users and policies that get less, or something else, than in releases before 0.7.0.
+//! Finds the users and policies that get less, or something else, than before an upgrade.
 //!
 //! `config check` and `doctor` name them during an upgrade.
 
@@ -11,7 +11,7 @@ use crate::state::{Topology, VHost};
 /// The most changes that are listed for one virtual host.
 const CHANGES_MAX: usize = 1000;
 
-/// A user or a policy whose effect changes with release 0.7.0.
+/// A user or a policy whose effect an upgrade changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessChange {
     /// The virtual host.
@@ -42,6 +42,20 @@ impl Topology {
         let policies = changed_policies(vhost).map(change("policy"));
         let all = users.map(change("user")).chain(policies);
         all.take(CHANGES_MAX).collect()
+    }
+
+    /// The users in `vhost` whose routes exceed their permissions.
+    pub fn route_changes(&self, vhost: &VHost) -> Vec<AccessChange> {
+        let suspects = self.suspect_routes(vhost).take(CHANGES_MAX);
+        let mut changes = Vec::from_iter(suspects.map(|(user, effect)| AccessChange {
+            vhost: vhost.name.clone(),
+            kind: "user",
+            name: user.clone(),
+            effect,
+        }));
+        changes.sort_unstable_by(|a, b| (&a.name, &a.effect).cmp(&(&b.name, &b.effect)));
+        changes.dedup();
+        changes
     }
 
     /// The users who may read events, log lines or traces only with a tag that they lack.

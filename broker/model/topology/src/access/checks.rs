@@ -4,7 +4,7 @@ use leveret_protocol::ReplyCode;
 
 use super::external::{self, AccessRequest, ExternalPermissions};
 use super::{HashingAlgorithm, PasswordHash, User};
-use crate::model::{ExchangeInfo, ExchangeType, OwnerId, Resource};
+use crate::model::{ExchangeInfo, ExchangeType, OwnerId, Resource, ResourceKind};
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
@@ -126,6 +126,11 @@ impl Topology {
         self.check_granted(actor, resource, permission)?;
         if permission == Permission::Read {
             self.check_broker_output(actor, resource)?;
+            self.check_routes_to(actor, resource)?;
+            // The reader of a queue decides which of its messages are dead-lettered.
+            if resource.kind == ResourceKind::Queue {
+                self.check_routes_from(actor, resource, None)?;
+            }
         }
         Ok(())
     }
@@ -230,7 +235,8 @@ impl Topology {
         vhost.topic_permissions.contains_key(&entry)
     }
 
-    /// Checks that a user may write a routing key to an exchange, which need not exist.
+    /// Checks that a user may write a routing key to an exchange, which need not exist, and may use
+    /// its own routes behind that exchange.
     ///
     /// # Errors
     /// 403 ACCESS_REFUSED.
@@ -241,10 +247,10 @@ impl Topology {
         key: &[u8],
     ) -> Result<(), Refusal> {
         self.check_permission(actor, exchange, Permission::Write)?;
-        let info = self.exchange(exchange.vhost, exchange.name);
-        info.map_or(Ok(()), |info| {
-            self.check_topic_permission(actor, info, key, Permission::Write)
-        })
+        if let Some(info) = self.exchange(exchange.vhost, exchange.name) {
+            self.check_topic_permission(actor, info, key, Permission::Write)?;
+        }
+        self.check_routes_from(actor, exchange, Some(key))
     }
 
     /// Checks that a user may read a binding key from an exchange, which need not exist.

@@ -1,8 +1,9 @@
 //! Keeps a user from passing a permission through an object that forwards or copies messages.
 //!
-//! On the write side, an exchange or a queue passes a message to a topic exchange only with keys that
-//! its declarer and the message's publisher may write there. On the read side, the exchanges to which the broker itself publishes
-//! need a tag if they show more than the user's permissions do.
+//! On the write side, a message passes on to a topic exchange only with keys that its publisher may
+//! write there, and that the route's author may write if it was limited when it built the route. On
+//! the read side, the exchanges to which the broker itself publishes need a tag if they show more
+//! than the user's permissions do. [`super::routes`] covers the permissions that are withdrawn.
 
 use super::{Actor, Permission, TopicPermissions};
 use crate::command::ChangeBinding;
@@ -23,7 +24,7 @@ const FORWARDED_KEYS_MAX: usize = 128;
 
 impl VHost {
     /// The topic permissions of `user`, by exchange.
-    fn topic_permissions_of<'a>(
+    pub(super) fn topic_permissions_of<'a>(
         &'a self,
         user: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a TopicPermissions)> {
@@ -33,12 +34,31 @@ impl VHost {
     }
 
     /// Whether stored topic permissions keep `user` from writing some keys to `exchange`.
-    pub(super) fn limits_writes(&self, user: &str, exchange: &str) -> bool {
+    pub fn limits_writes(&self, user: &str, exchange: &str) -> bool {
         if self.topic_permissions.is_empty() {
             return false;
         }
         let granted = self.topic_permissions.get(&(user.into(), exchange.into()));
         granted.is_some_and(|granted| !granted.write.pattern().matches_everything())
+    }
+
+    /// Whether each route from `source` to `next` was built by a user who could write every key
+    /// there. Adds the work to `steps`.
+    pub(crate) fn forwards_all_keys(
+        &self,
+        source: &ExchangeInfo,
+        next: &ExchangeInfo,
+        steps: &mut usize,
+    ) -> bool {
+        let is_alternate = source.alternate_exchange.as_ref() == Some(&next.name);
+        let incoming = self.incoming.get(&Destination::Exchange(next.name.clone()));
+        let mut bindings = incoming.into_iter().flat_map(|all| all.iter());
+        (!is_alternate || source.alternate_takes_all_keys)
+            && bindings.all(|binding| {
+                *steps += 1;
+                binding.id.source != source.name
+                    || (binding.author.as_ref()).is_some_and(|author| !author.had_limited_keys)
+            })
     }
 
     /// Whether stored topic permissions hide messages from `user` that the firehose would show.
@@ -82,11 +102,11 @@ impl ChangeBinding {
 }
 
 impl Topology {
-    fn is_monitor(&self, actor: &Actor<'_>) -> bool {
-        MONITOR_TAGS.into_iter().any(|tag| match actor.external {
+    pub(super) fn has_tag(&self, actor: &Actor<'_>, tag: &str) -> bool {
+        match actor.external {
             Some(external) => external.has_tag(tag),
             None => self.user(actor.user).is_some_and(|user| user.has_tag(tag)),
-        })
+        }
     }
 
     /// The user whose topic permissions may refuse the dead letters of `queue`.
@@ -117,7 +137,7 @@ impl Topology {
         } else {
             return Ok(());
         };
-        if self.is_monitor(actor) {
+        if MONITOR_TAGS.iter().any(|tag| self.has_tag(actor, tag)) {
             return Ok(());
         }
         Err(Refusal::access(format!(
@@ -128,7 +148,7 @@ impl Topology {
     }
 
     /// Checks that a new binding does not send the messages of another user's exchange to a topic
-    /// exchange whose keys are restricted for `actor`. Routing does not know who made a binding.
+    /// exchange whose keys are restricted for `actor`. Routing applies the keys of the declarer.
     pub(crate) fn check_forwarding_bind(
         &self,
         actor: &Actor<'_>,

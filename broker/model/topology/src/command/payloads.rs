@@ -10,7 +10,9 @@ use super::{DelayChoices, QueueChoices};
 #[cfg(doc)]
 use crate::Command;
 use crate::access::PasswordHash;
-use crate::model::{Arguments, Binding, BindingId, Destination, Key, Name, OwnerId, QueueId};
+use crate::model::{
+    Arguments, Author, Binding, BindingId, Destination, Key, Name, OwnerId, QueueId,
+};
 use crate::policy::ApplyTo;
 use crate::state::VHost;
 
@@ -39,6 +41,9 @@ pub struct DeclareExchange {
     /// The declaring user.
     #[serde(default)]
     pub user: Option<Name>,
+    /// That user may write every key to the `alternate-exchange`. Ignored below cluster version 11.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub alternate_takes_all_keys: bool,
     /// Accepts an existing exchange without the equivalence check, for a definitions import.
     #[serde(default)]
     pub keep_existing: bool,
@@ -77,6 +82,12 @@ pub struct ChangeBinding {
     /// The requesting connection. Only the owner may bind or unbind an exclusive queue.
     #[serde(default)]
     pub connection: Option<OwnerId>,
+    /// The author of a new binding. Ignored below cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<Author>,
+    /// `author` also replaces that of an existing binding.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_over: bool,
 }
 
 impl ChangeBinding {
@@ -107,6 +118,8 @@ impl From<(&Name, &Binding)> for ChangeBinding {
             routing_key,
             arguments,
             connection: None,
+            author: binding.author.clone(),
+            takes_over: false,
         }
     }
 }
@@ -251,7 +264,7 @@ pub struct PutUser {
     /// The name.
     pub name: Name,
     /// The password hash. `None` keeps the current hash, or disables password login for a new user.
-    /// Another hash than the current one also ends the old password.
+    /// Another hash than the current one also ends the old password, unless `keeps_rotation` is set.
     #[serde(default)]
     pub password: Option<PasswordHash>,
     /// Tags, such as `administrator`. `None` keeps the current tags.
@@ -263,6 +276,10 @@ pub struct PutUser {
     /// Refuses the command if the user does not exist.
     #[serde(default)]
     pub must_exist: bool,
+    /// `password` was given as a hash, so it may stand for a password that the user has. A user with
+    /// two passwords then keeps the old one. Ignored below cluster version 11.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_rotation: bool,
 }
 
 /// See [`Command::AddPassword`].
@@ -558,6 +575,7 @@ impl DeclareExchange {
             internal: false,
             arguments: Arguments::new(),
             user: None,
+            alternate_takes_all_keys: false,
             keep_existing: false,
             choices: DelayChoices::default(),
         }

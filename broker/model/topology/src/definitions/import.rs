@@ -25,6 +25,7 @@ use crate::model::{Arguments, Destination, Key, Name};
 use crate::policy::{ApplyTo, QueueClass};
 use crate::refusal::Refusal;
 use crate::setting;
+use crate::{Author, INTERNAL_USER};
 
 /// The sections in the order of their import, and whether the definitions of one virtual host
 /// have them.
@@ -332,6 +333,8 @@ impl Plan<'_, '_> {
             tags,
             must_be_new,
             must_exist,
+            keeps_rotation: item.get("password_hash").is_some()
+                && item.get("old_password_hash").is_none(),
         };
         self.add(item, Command::PutUser(put));
         if item.get("old_password_hash").is_some() {
@@ -517,6 +520,7 @@ impl Plan<'_, '_> {
             internal: item.flag("internal", false)?,
             arguments: self.declared_arguments(item)?,
             user: self.options.user.map(Name::from),
+            alternate_takes_all_keys: false,
             keep_existing: true,
             choices: DelayChoices::default(),
         };
@@ -636,6 +640,10 @@ impl Plan<'_, '_> {
             routing_key: Key::from(item.text_or("routing_key", "")?),
             arguments: item.arguments()?,
             connection: None,
+            author: Some(Author::named(
+                self.options.user.unwrap_or(INTERNAL_USER).into(),
+            )),
+            takes_over: false,
         };
         self.add(item, Command::Bind(change));
         Ok(())

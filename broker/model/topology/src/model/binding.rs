@@ -4,7 +4,7 @@ use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Arguments, Key, Name, Resource};
+use super::{Arguments, Key, Name, Resource, ResourceKind};
 
 /// The destination of a binding, by name within the vhost.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -28,6 +28,36 @@ impl Destination {
         match self {
             Destination::Queue(name) => Resource::queue(vhost, name),
             Destination::Exchange(name) => Resource::exchange(vhost, name),
+        }
+    }
+}
+
+impl From<Resource<'_>> for Destination {
+    fn from(resource: Resource<'_>) -> Destination {
+        match resource.kind {
+            ResourceKind::Queue => Destination::Queue(resource.name.into()),
+            ResourceKind::Exchange => Destination::Exchange(resource.name.into()),
+        }
+    }
+}
+
+/// The user who has made a binding.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    /// The user's name.
+    pub user: Name,
+    /// The user could write only some keys to the destination. The binding then carries only the
+    /// keys that the user may write, whoever has published them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub had_limited_keys: bool,
+}
+
+impl Author {
+    /// A user who could write every key to the destination.
+    pub fn named(user: Name) -> Author {
+        Author {
+            user,
+            had_limited_keys: false,
         }
     }
 }
@@ -81,4 +111,7 @@ pub struct Binding {
     pub id: BindingId,
     /// The index of the command that created the binding, which gives the creation order.
     pub created: u64,
+    /// The user who has made it. It is recorded from cluster version 11 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<Author>,
 }

@@ -99,6 +99,9 @@ pub struct ExchangeInfo {
     pub arguments: Arguments,
     /// The user who declared it.
     pub declared_by: Option<Name>,
+    /// That user could write every key to the `alternate-exchange`. A later limit then keeps no
+    /// message of another user from it.
+    pub alternate_takes_all_keys: bool,
     /// The policy that applies to it.
     pub policy: Option<Name>,
     /// The operator policy that applies to it.

@@ -11,7 +11,7 @@ mod queue;
 mod settings;
 
 pub use arguments::Arguments;
-pub use binding::{Binding, BindingId, Destination};
+pub use binding::{Author, Binding, BindingId, Destination};
 pub use exchange::{ExchangeInfo, ExchangeType};
 pub use name::{Key, Name, OwnerId, QueueId, Resource, ResourceKind, strip_cr_lf};
 pub use node::{ForgottenNode, Formed, NodeInfo, NodeState};

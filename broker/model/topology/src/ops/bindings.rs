@@ -1,7 +1,5 @@
 //! queue.bind, queue.unbind, exchange.bind and exchange.unbind.
 
-use std::sync::Arc;
-
 use leveret_bytes::ClusterFeature;
 use leveret_protocol::FieldValue;
 
@@ -54,6 +52,8 @@ impl Topology {
         let exists = vhost.binding(&bind.id()).is_some();
         if let Some(actor) = actor.filter(|_| !exists) {
             self.check_forwarding_bind(actor, &exchange.info, &bind.destination)?;
+            // Messages that wait for a delay or for their death may take the new binding.
+            self.check_routes_from(actor, bind.destination.resource(&vhost.name), None)?;
         }
         Ok(exists)
     }
@@ -102,10 +102,27 @@ impl Topology {
         bind: &ChangeBinding,
     ) -> Result<Outcome, Refusal> {
         let mut outcome = Outcome::default();
-        if !self.check_bind(bind, None)? {
-            let vhost = self.expect_vhost_mut(&bind.vhost)?;
-            let id = vhost.with_own_names(bind.id());
-            vhost.insert_binding(Arc::new(Binding { id, created: index }), &mut outcome);
+        self.check_bind(bind, None)?;
+        let vhost = self.expect_vhost_mut(&bind.vhost)?;
+        let has_authors = ClusterFeature::RouteAuthors.is_in(vhost.version);
+        let author = bind.author.clone().filter(|_| has_authors);
+        let id = bind.id();
+        match vhost.binding(&id).cloned() {
+            None => {
+                let created = index;
+                vhost.insert_binding(
+                    Binding {
+                        id,
+                        created,
+                        author,
+                    },
+                    &mut outcome,
+                );
+            }
+            Some(binding) if bind.takes_over && binding.author != author => {
+                vhost.replace_author(&binding, author, &mut outcome);
+            }
+            Some(_) => {}
         }
         Ok(outcome)
     }

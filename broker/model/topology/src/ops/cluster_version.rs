@@ -29,6 +29,8 @@ impl Topology {
     /// Applies the rules of a version that a command has just set.
     pub(super) fn follow_version(&mut self, outcome: &mut Outcome) {
         let version = self.rules_version();
+        // A version may bring rules of access.
+        outcome.access_changed = true;
         for vhost in self.vhosts.values_mut() {
             if std::mem::replace(&mut vhost.version, version) < version {
                 vhost.follow_partial_policies(outcome);

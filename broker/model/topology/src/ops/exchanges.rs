@@ -97,7 +97,8 @@ impl Topology {
         let Some(actor) = actor else { return Ok(()) };
         self.check_permission(actor, resource, Permission::Read)?;
         let alternate = Resource::exchange(&declare.vhost, &alternate);
-        self.check_permission(actor, alternate, Permission::Write)
+        self.check_permission(actor, alternate, Permission::Write)?;
+        self.check_routes_from(actor, alternate, None)
     }
 
     pub(super) fn apply_declare_exchange(
@@ -154,6 +155,7 @@ impl Topology {
         }
         if let Some(actor) = actor {
             self.check_permission(actor, resource, Permission::Configure)?;
+            self.check_forwarder_deletion(actor, resource)?;
         }
         let vhost = self.expect_vhost(&delete.vhost)?;
         match vhost.exchanges.get(&delete.name) {
@@ -194,6 +196,8 @@ impl VHost {
             alternate_exchange: policies.alternate_exchange(&declare.arguments),
             arguments: declare.arguments.clone(),
             declared_by: declare.user.clone(),
+            alternate_takes_all_keys: declare.alternate_takes_all_keys
+                && ClusterFeature::RouteAuthors.is_in(self.version),
             policy,
             operator_policy,
         }

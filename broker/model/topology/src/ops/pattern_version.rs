@@ -86,6 +86,7 @@ mod tests {
             tags: None,
             must_be_new: true,
             must_exist: false,
+            keeps_rotation: false,
         }));
         let commands = [
             Command::SetPolicy(policy("p", PCRE, json!({"max-length": 1}))),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_bytes::ClusterFeature;
 
+use crate::access::Route;
 use crate::command::{DeletePolicy, SetPolicy};
 use crate::dispatch;
 use crate::model::{EffectiveQueueSettings, ExchangeInfo, Name, QueueInfo};
@@ -504,7 +505,9 @@ impl VHost {
         }
         for after in exchanges {
             if let Some(entry) = self.exchanges.get_mut(&after.name) {
-                entry.info = after.clone();
+                let before = std::mem::replace(&mut entry.info, after.clone());
+                let [before, after] = [&before, &after].map(|info| Route::of_exchange(info));
+                self.routes.replace(before, after);
             }
             outcome.exchanges_changed.push(after);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leveret_protocol::{FieldValue, ReplyCode};
 
-use crate::access::{Actor, Permission};
+use crate::access::{Actor, Permission, Route};
 use crate::codec::arguments::take_queue_choices;
 use crate::command::{CloseConnection, DeclareQueue, DeleteQueue};
 use crate::delay::check_not_of_exchange;
@@ -86,14 +86,17 @@ impl Topology {
         let exchange = exchange_argument(value, key, queue)?;
         let Some(actor) = actor else { return Ok(()) };
         self.check_permission(actor, queue, Permission::Read)?;
-        let exchange = Resource::exchange(&declare.vhost, &exchange);
+        let resource = Resource::exchange(&declare.vhost, &exchange);
+        self.check_permission(actor, resource, Permission::Write)?;
         let routing_key = declare
             .arguments
             .get(setting::DEAD_LETTER_ROUTING_KEY.argument);
-        match routing_key.and_then(FieldValue::as_longstr) {
-            Some(key) => self.check_routing_key(actor, exchange, key),
-            None => self.check_permission(actor, exchange, Permission::Write),
+        let routing_key = routing_key.and_then(FieldValue::as_longstr);
+        if let Some((key, info)) = routing_key.zip(self.exchange(&declare.vhost, &exchange)) {
+            self.check_topic_permission(actor, info, key, Permission::Write)?;
         }
+        let routing_key = routing_key.map(crate::Key::from);
+        self.check_routes_of_letters(actor, resource, routing_key.as_ref())
     }
 
     pub(crate) fn apply_declare_queue(
@@ -149,6 +152,7 @@ impl Topology {
                 check_exclusive_access(queue, actor.connection)?;
             }
             check_not_of_exchange(queue.resource())?;
+            self.check_forwarder_deletion(actor, queue.resource())?;
         }
         Ok(queue)
     }
@@ -303,6 +307,10 @@ impl VHost {
         outcome: &mut Outcome,
     ) {
         let after = Arc::new(after);
+        // A queue that becomes an ending one has already lost its name and its route.
+        let listed = self.queues.get(&after.name);
+        let route = listed.and_then(|queue| Route::of_queue(queue));
+        self.routes.replace(route, Route::of_queue(&after));
         self.queues.insert(after.name.clone(), after.clone());
         self.index_dedup(&after);
         outcome.queues_changed.push(QueueChange { before, after });

@@ -1,5 +1,6 @@
 //! Users and their permissions.
 
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 
 use crate::access::{TopicPermissions, User, UserLimits, UserPermissions};
@@ -16,6 +17,15 @@ use crate::state::{Topology, VHost};
 
 /// The maximum number of tags of a user.
 const TAGS_MAX: usize = 100;
+
+impl PutUser {
+    /// Whether the command keeps the user's old password, whichever hash it sets.
+    pub fn keeps_old_password(&self, topology: &Topology) -> bool {
+        self.keeps_rotation
+            && ClusterFeature::KeptRotations.is_in(topology.rules_version())
+            && self.password.as_ref().is_some_and(|new| new.id() != 0)
+    }
+}
 
 impl Topology {
     pub(super) fn apply_put_user(&mut self, put: &PutUser) -> Result<Outcome, Refusal> {
@@ -38,10 +48,13 @@ impl Topology {
         };
         // Tools send the current hash back when they change a user's tags.
         let keeps_password = put.password.as_ref().is_none_or(|new| *new == password);
+        let keeps_rotation = put.keeps_old_password(self);
+        let repeats_old = keeps_rotation && put.password == old_password;
+        let new_password = put.password.clone().filter(|_| !repeats_old);
         let user = User {
             name: put.name.clone(),
-            password: put.password.clone().unwrap_or(password),
-            old_password: old_password.filter(|_| keeps_password),
+            password: new_password.unwrap_or(password),
+            old_password: old_password.filter(|_| keeps_password || keeps_rotation),
             tags: put.tags.clone().unwrap_or(tags),
             limits,
         };

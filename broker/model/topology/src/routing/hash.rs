@@ -232,7 +232,11 @@ mod tests {
             routing_key: Key::from(weight),
             arguments: Arguments::new(),
         };
-        Binding { id, created }
+        Binding {
+            id,
+            created,
+            author: None,
+        }
     }
 
     fn route(table: &ConsistentHash, key: &str) -> Option<Target> {

@@ -16,7 +16,8 @@ mod walk;
 
 use leveret_protocol::FieldTable;
 
-use self::message::Message;
+pub(crate) use self::message::Message;
+pub(crate) use self::targets::Targets;
 use crate::budget::{Budget, Interruption};
 use crate::model::{Binding, ExchangeInfo, ExchangePlugin, ExchangeType};
 use crate::registry::Slot;
@@ -85,7 +86,7 @@ pub struct Publication<'a> {
 
 /// The position in an exchange's table at which a paused routing continues.
 #[derive(Default)]
-struct Cursor {
+pub(crate) struct Cursor {
     /// The number of routing keys, or of header keys, that are done.
     done: usize,
     /// The text of the next JMS selector.
@@ -185,7 +186,7 @@ impl Matcher {
 
     /// Calls `found` for each target of a message, from `cursor` on. A target may be reported more
     /// than once.
-    fn route(
+    pub fn route(
         &self,
         message: &Message<'_>,
         cursor: &mut Cursor,

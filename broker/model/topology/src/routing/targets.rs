@@ -10,7 +10,7 @@ const MANY: usize = 8;
 
 /// A small sorted multiset. It needs counts because bindings may differ only in their arguments.
 #[derive(Debug, Default)]
-pub(super) struct Targets(Vec<(Target, u32)>);
+pub(crate) struct Targets(Vec<(Target, u32)>);
 
 impl Targets {
     pub fn add(&mut self, target: Target) {
@@ -27,6 +27,11 @@ impl Targets {
                 self.0.remove(at);
             }
         }
+    }
+
+    pub fn contains(&self, target: Target) -> bool {
+        let found = self.0.binary_search_by_key(&target, |entry| entry.0);
+        found.is_ok()
     }
 
     pub fn is_empty(&self) -> bool {

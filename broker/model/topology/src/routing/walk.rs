@@ -267,8 +267,11 @@ impl<'a> Routing<'a> {
                         self.refusal.get_or_insert(refusal);
                         return false;
                     }
-                    let mut others = declarer.into_iter().chain(author);
-                    others.find_map(refusal_of).is_none()
+                    if author.and_then(&mut refusal_of).is_some() {
+                        return false;
+                    }
+                    declarer.and_then(refusal_of).is_none()
+                        || vhost.forwards_all_keys(&exchange.info, next, &mut self.check_steps)
                 });
                 if !is_allowed {
                     return;

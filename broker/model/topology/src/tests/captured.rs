@@ -140,6 +140,7 @@ fn state() -> State {
             tags: None,
             must_be_new: true,
             must_exist: false,
+            keeps_rotation: false,
         }));
     }
     for (user, [configure, write, read]) in
@@ -206,6 +207,8 @@ impl Op {
             destination,
             arguments: self.arguments(),
             connection: Some(self.connection()),
+            author: None,
+            takes_over: false,
             ..bind(&self.source, "", &self.key)
         }
     }

@@ -536,6 +536,7 @@ fn user_deletion_removes_its_permissions() {
             tags,
             must_be_new,
             must_exist: false,
+            keeps_rotation: false,
         })
     };
     let set = |pattern: &str| {

@@ -129,6 +129,8 @@ fn change_binding() -> impl Strategy<Value = ChangeBinding> {
             routing_key,
             arguments,
             connection,
+            author: None,
+            takes_over: false,
         },
     )
 }

@@ -23,7 +23,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         } else {
             "list_permissions"
         };
-        let predicate = "is affected by the access rules of release 0.7.0";
+        let predicate = "is affected by the access rules of this release";
         let mut finding = Finding::new(Kind::AccessChanges, Notice, subject, predicate)
             .because(change.effect.replace(|sign| !is_printable(sign), "?"))
             .fix(

@@ -91,13 +91,14 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
             let password = json::text(password, "password")?;
             let salt = call.api.metadata.salt();
             let fresh = call.operations().new_password(password, salt, named)?;
-            // Tools send the current password with every change, which must not end an old one.
+            // Tools send the password that they know with every change, which must not end a
+            // rotation.
             let topology = call.topology();
-            let current = topology.user(call.param("user")).map(|user| &user.password);
-            let current = current.filter(|current| {
-                current.algorithm() == fresh.algorithm() && current.verify(password.as_bytes())
+            let kept = topology.user(call.param("user")).filter(|user| {
+                (user.old_password.is_some() || user.password.algorithm() == fresh.algorithm())
+                    && user.hash_of(password.as_bytes()).is_some()
             });
-            Ok(current.cloned().unwrap_or(fresh))
+            Ok(kept.map_or(fresh, |user| user.password.clone()))
         }
         (None, Some(hash)) => {
             let hash = json::text(hash, "password_hash")?;
@@ -183,7 +184,7 @@ pub(crate) fn put(call: &Call) -> Result {
         operations.user(name)?.update(None, Some(&tags))?;
         false
     } else {
-        operations.put_user(name, password, &tags)?
+        operations.put_user(name, password, &tags, body.contains_key("password_hash"))?
     };
     if let Some(limits) = limits {
         operations.user(name)?.set_limits(limits.clone())?;

@@ -77,17 +77,34 @@ impl<B: Backend> Operations<B> {
 }
 
 impl<B: Backend> PermissionsHandle<B> {
-    /// Sets the patterns for queues and exchanges.
-    pub fn set(self, configure: &str, write: &str, read: &str) -> Result {
+    /// Commits new patterns. Logs and returns the user's routes that exceed them.
+    fn commit_patterns(self, set: Command) -> Result<Vec<String>> {
+        set.check_patterns()?;
+        self.backend.commit(set)?;
+        let routes = (self.backend.topology()).withdrawn_routes(&self.vhost, &self.user);
+        if !routes.is_empty() {
+            tracing::warn!(
+                user = self.user.as_str(),
+                vhost = self.vhost.as_str(),
+                routes = routes.join("; "),
+                "a user has built routes that exceed its new permissions. They keep working for \
+                 other users, but this user's requests that need them are refused. Delete them, or \
+                 build them again as an administrator"
+            );
+        }
+        Ok(routes)
+    }
+
+    /// Sets the patterns for queues and exchanges. Returns the user's routes that exceed them.
+    pub fn set(self, configure: &str, write: &str, read: &str) -> Result<Vec<String>> {
         let set = Command::SetPermissions(SetPermissions {
-            user: self.user,
-            vhost: self.vhost,
+            user: self.user.clone(),
+            vhost: self.vhost.clone(),
             configure: configure.to_owned(),
             write: write.to_owned(),
             read: read.to_owned(),
         });
-        set.check_patterns()?;
-        self.backend.commit(set)
+        self.commit_patterns(set)
     }
 
     /// Revokes the user's access to the virtual host.
@@ -97,17 +114,17 @@ impl<B: Backend> PermissionsHandle<B> {
         self.backend.commit(Command::ClearPermissions(clear))
     }
 
-    /// Sets the patterns for the routing keys of an exchange.
-    pub fn set_topic(self, exchange: &str, write: &str, read: &str) -> Result {
+    /// Sets the patterns for the routing keys of an exchange. Returns the user's routes that exceed
+    /// its permissions.
+    pub fn set_topic(self, exchange: &str, write: &str, read: &str) -> Result<Vec<String>> {
         let set = Command::SetTopicPermissions(SetTopicPermissions {
-            user: self.user,
-            vhost: self.vhost,
+            user: self.user.clone(),
+            vhost: self.vhost.clone(),
             exchange: Name::from(exchange),
             write: write.to_owned(),
             read: read.to_owned(),
         });
-        set.check_patterns()?;
-        self.backend.commit(set)
+        self.commit_patterns(set)
     }
 
     /// Removes the topic permissions for one exchange, or for all.

@@ -22,6 +22,7 @@ fn put(name: &str, password: Option<PasswordHash>, tags: Option<&[&str]>) -> Put
         tags: tags.map(clean_tags),
         must_be_new: false,
         must_exist: false,
+        keeps_rotation: false,
     }
 }
 
@@ -81,16 +82,20 @@ impl<B: Backend> Operations<B> {
         }))
     }
 
-    /// Creates a user, or replaces its password and tags. Returns whether the user is new.
+    /// Creates a user, or replaces its password and tags. Returns whether the user is new. See
+    /// [`PutUser::keeps_rotation`].
     pub(crate) fn put_user(
         &self,
         name: &str,
         password: PasswordHash,
         tags: &[&str],
+        keeps_rotation: bool,
     ) -> Result<bool> {
         let is_new = self.user(name).is_err();
-        let put = put(name, Some(password), Some(tags));
-        self.0.commit(Command::PutUser(put))?;
+        self.0.commit(Command::PutUser(PutUser {
+            keeps_rotation,
+            ..put(name, Some(password), Some(tags))
+        }))?;
         Ok(is_new)
     }
 }

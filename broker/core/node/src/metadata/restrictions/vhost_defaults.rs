@@ -160,6 +160,7 @@ impl Rules {
                     ),
                     must_be_new: true,
                     must_exist: false,
+                    keeps_rotation: false,
                 }));
             }
             let or_everything =

@@ -12,6 +12,7 @@ use leveret_topology::{Budget, QueueInfo};
 use super::{SessionChannel, intercept, reply_to};
 use crate::clients::reply_routes;
 use crate::queues::routing_keys::hide_bcc;
+use crate::session::routing::Validity;
 use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault, history, originals};
 use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken};
 
@@ -662,7 +663,8 @@ impl ClientSession {
             run_blocking(if is_overdue { LONG_BYTES } else { 0 }, route)
         });
         self.count_steps(budget.used());
-        let (route, checks, cacheable) = routed?;
+        let (route, checks, validity) = routed?;
+        let cacheable = validity != Validity::OneMessage;
         self.submit_if_moved(moves);
         if !cacheable && self.take_history_passes(&route)? {
             return self.route(publish, extra_keys, properties);
@@ -673,6 +675,7 @@ impl ClientSession {
                 None => self.routes.put(version, exchange, key, route),
                 Some(checks) => self.routes.put_checked(exchange, key, (route, checks)),
             }
+            self.routes.follows_any_change |= validity == Validity::UntilAnyChange;
         }
         // No route through a delayed exchange can be cached.
         Ok(Routed {

@@ -140,6 +140,7 @@ fn is_made_by(
         tags: Some(user.tags.clone()),
         must_be_new: false,
         must_exist: false,
+        keeps_rotation: false,
     });
     let others = commands
         .iter()
@@ -179,6 +180,7 @@ mod tests {
                 tags: None,
                 must_be_new: false,
                 must_exist: true,
+                keeps_rotation: false,
             }))
             .unwrap();
         let name = Name::from("/");

@@ -4,6 +4,7 @@ mod batch;
 pub(crate) mod default_content;
 pub(crate) mod files;
 mod record;
+mod rotations;
 mod startup;
 
 use std::collections::BTreeMap;
@@ -170,11 +171,12 @@ impl Definitions {
         let text = decode_text(file)
             .map_err(|reason| ImportError::Invalid(format!("definitions: {reason}")))?;
         let plan = ImportPlan::new(&text, options, self.rules.password_hashing());
-        let plan = plan.map_err(|e| ImportError::Invalid(e.to_string()))?;
+        let mut plan = plan.map_err(|e| ImportError::Invalid(e.to_string()))?;
         if vhost.is_none() && !plan.steps.is_empty() {
             self.rules
                 .check_imported_passwords(&text)
                 .map_err(ImportError::Invalid)?;
+            rotations::keep(&mut plan.steps, &text, &self.base.topology());
         }
         Ok(plan)
     }
@@ -207,6 +209,8 @@ impl Definitions {
                     self.queues.place_partition(super_stream, *order, declare);
                 }
             }
+            let warning = rotations::warning(&step, &self.base.topology());
+            import.warnings.extend(warning);
             if let Command::SetParameter(set) = &mut step.command {
                 let topology = self.base.topology();
                 let vhost = topology.vhost(&set.vhost);

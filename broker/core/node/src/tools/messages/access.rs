@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use leveret_auth::Identity;
 use leveret_topology::{
-    Actor, ExternalPermissions, INTERNAL_USER, Permission, QueueInfo, Refusal, Resource, Topology,
+    Actor, Budget, ExternalPermissions, INTERNAL_USER, Permission, Publication, QueueInfo, Refusal,
+    Resource, Topology,
 };
 use serde::{Deserialize, Serialize};
 
@@ -209,6 +210,32 @@ impl Messages {
             topology
                 .check_publish(actor, vhost, exchange, key)
                 .map(drop)
+        })
+    }
+
+    /// Checks the caller's own routes on the way of a message.
+    pub(super) fn check_routes(
+        &self,
+        caller: &Caller,
+        vhost: &str,
+        exchange: &str,
+        publication: Publication<'_>,
+    ) -> Result<()> {
+        self.authorize(caller, vhost, &|topology, actor| {
+            let entry = Resource::exchange(vhost, exchange);
+            let mut budget = Budget::of_unit(Budget::UNIT_STEPS_MAX);
+            let allowed = topology.check_routes_of_message(actor, entry, publication, &mut budget);
+            match allowed.map_err(|_| Budget::refusal(vhost, exchange))? {
+                // The text could name a key of `BCC`.
+                Err(refusal) if publication.routing_keys.len() > 1 => Err(Refusal::new(
+                    refusal.reply_code,
+                    format!(
+                        "a route behind exchange '{exchange}' is refused for user '{}'",
+                        caller.name
+                    ),
+                )),
+                checked => checked.map(drop),
+            }
         })
     }
 

@@ -261,6 +261,7 @@ impl Publisher<'_> {
             attributes: &Attributes::new(&properties),
         };
         tools.base.topology().expect_exchange(vhost, exchange)?;
+        tools.check_routes(self.caller, vhost, exchange, publication)?;
         let routing = loop {
             let mut routing = Routing::new(vhost, exchange, publication);
             routing.sender = Some(self.caller.actor());
