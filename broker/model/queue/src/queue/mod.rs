@@ -331,8 +331,11 @@ impl Queue {
         let returning = self.returning_messages().min(unacked);
         let (parked, parked_bytes) = self.parked_ready();
         let (reserved, reserved_bytes) = self.reserved_depth();
+        // A restore counts what it has sent, and has sent its dead letters like any message.
+        let held = self.dead.as_ref().filter(|_| self.settings.is_held());
+        let restored = held.map_or(0, |dead| dead.length().messages - dead.stuck().messages);
         Depth {
-            ready: self.ready.messages() + returning + parked + reserved,
+            ready: self.ready.messages() + returning + parked + reserved + restored,
             unacked: unacked - returning,
             ready_bytes: self.ready.bytes() + parked_bytes + reserved_bytes,
             unacked_bytes,
