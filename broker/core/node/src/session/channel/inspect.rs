@@ -49,11 +49,10 @@ fn first_from(finder: &Finder, queue: &QueueInfo, from: Seq) -> Result<Option<Ge
 
 impl SessionChannel {
     pub(in crate::session) fn report_unacked(&self, connection: OwnerId, query: &UnackedQuery) {
-        let of_queue = self
-            .tags
-            .iter()
-            .filter(|(_, unacked)| unacked.queue == query.queue);
-        query.add(of_queue.map(|(_, unacked)| UnackedDelivery {
+        let open = self.tags.iter().map(|(_, unacked)| unacked);
+        let all = self.tx.iter().flat_map(|tx| tx.unacked()).chain(open);
+        let of_queue = all.filter(|unacked| unacked.queue == query.queue);
+        query.add(of_queue.map(|unacked| UnackedDelivery {
             connection,
             channel: self.number,
             slot: unacked.slot,

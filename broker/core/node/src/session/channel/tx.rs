@@ -228,6 +228,11 @@ impl Tx {
         self.settled.push((settlement, tag, unacked));
     }
 
+    /// The deliveries that stay unacknowledged until the commit.
+    pub(super) fn unacked(&self) -> impl Iterator<Item = &Unacked> {
+        self.settled.iter().map(|(_, _, unacked)| unacked)
+    }
+
     /// Restores the deliveries that the transaction would have settled, under their original tags.
     pub fn restore_settled(&self, tags: &mut Tags<Unacked>) {
         let settled = self.settled.iter();
