@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
 use leveret_bytes::ClusterFeature;
-use leveret_cluster::version::Version;
+use leveret_cluster::version::NEWEST;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
@@ -30,20 +30,19 @@ thread_local! {
     /// How often each node has logged its own disk alarm.
     static DISK_ALARMS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
     static FIRST_MEMBER_MS: Cell<u64> = const { Cell::new(u64::MAX) };
-    /// When a node last raised its data version to one that keeps messages by default.
-    static KEEPS_MESSAGES_MS: Cell<u64> = const { Cell::new(u64::MAX) };
+    /// When a node last raised its data version to the newest one.
+    static FINALIZED_MS: Cell<u64> = const { Cell::new(u64::MAX) };
 }
 
-/// When the last node began to keep messages by default, or `None` if all did from the start.
-pub(crate) fn keeps_messages_since_ms(plan: &Plan) -> Option<u64> {
-    (!ClusterFeature::KeptMessages.is_in(plan.version)).then(|| KEEPS_MESSAGES_MS.get())
+/// When the last node got `feature`, or `None` if all had it from the start.
+pub(crate) fn feature_since_ms(feature: ClusterFeature, plan: &Plan) -> Option<u64> {
+    (!feature.is_in(plan.version)).then(|| FINALIZED_MS.get())
 }
 
 fn record_data_version(fields: &str) {
     let version = fields.trim().strip_prefix("version=");
-    let version = version.and_then(|text| text.parse::<Version>().ok());
-    if version.is_some_and(|version| ClusterFeature::KeptMessages.is_in(version)) {
-        KEEPS_MESSAGES_MS.set(kernel::now_ms());
+    if version.and_then(|text| text.parse().ok()) == Some(NEWEST) {
+        FINALIZED_MS.set(kernel::now_ms());
     }
 }
 

@@ -15,6 +15,7 @@ mod operator;
 mod random;
 mod run;
 mod runner;
+mod table;
 mod trace;
 mod workload;
 mod world;

@@ -13,7 +13,7 @@ use crate::random::Random;
 use crate::runner::Options;
 use crate::workload::Workload;
 use crate::world::{Plan, World};
-use crate::{disk, formation, logs, trace};
+use crate::{disk, formation, logs, table, trace};
 
 /// Simulated time within which all members must listen, while there are no faults.
 const START_TIMEOUT_MS: u64 = 60_000;
@@ -34,7 +34,9 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
     kernel::os::seed_entropy(random.fork());
     trace::set_printed(options.trace);
     logs::install(options.log);
-    ledger::install();
+    if !options.table {
+        ledger::install();
+    }
     std::panic::set_hook(Box::new(move |panic| {
         if options.trace {
             trace::print(Backtrace::force_capture());
@@ -51,6 +53,11 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
     Process::new(0, None).spawn(limit_cpu(options.seed_cpu_seconds));
     let mut order = random.fork();
     Process::new(0, None).spawn(async move {
+        if options.table {
+            table::start(seed, options.cell.as_deref(), random);
+            kernel::sleep(RUN_TIMEOUT_MS).await;
+            trace::fail("the run does not end", "a cell waits without a timeout");
+        }
         let is_unrestricted = options.faults.is_none() && options.features.is_empty();
         if options.formation || is_unrestricted && seed.is_multiple_of(formation::SEED_INTERVAL) {
             return formation::start(random);

@@ -44,3 +44,19 @@ fn seed_over_its_processor_time_fails_with_a_replay_command() {
     assert!(!has_passed && text.contains("does not end"), "{text}");
     assert!(text.contains("leveret-simulation -- 7 --trace"), "{text}");
 }
+
+/// Runs all cells after a restore of one node, and after a crash of the leader among three.
+#[test]
+fn every_state_meets_every_operation() {
+    for seed in ["4", "8"] {
+        let (has_passed, text) = simulate(&[seed, "--table"]);
+        assert!(has_passed, "{text}");
+    }
+}
+
+#[test]
+#[ignore = "takes minutes unoptimised; tests/run --full runs it"]
+fn every_state_meets_every_operation_after_every_handover() {
+    let (has_passed, text) = simulate(&["--table"]);
+    assert!(has_passed, "{text}");
+}

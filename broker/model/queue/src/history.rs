@@ -19,7 +19,7 @@ pub enum Event<'a> {
         /// The queue's name.
         name: &'a str,
     },
-    /// The metadata has deleted the queue, with all its messages.
+    /// The metadata has deleted the queue, or has renamed it to forward its dead letters.
     Deleted,
     /// A machine has taken over the queue, which is empty until [`Event::Restored`].
     Began,
@@ -41,8 +41,7 @@ pub enum Event<'a> {
     Returned(Seq),
     /// A rule has removed the message. With a dead-letter exchange it stays until [`Event::Left`].
     Discarded(Seq, Reason),
-    /// A stuck letter is dropped for the queue's length limit, or to free space. [`Event::Left`]
-    /// follows.
+    /// A stuck letter is dropped for the queue's length limit. [`Event::Left`] follows.
     GaveWay(Seq),
     /// The queue has given these messages up for good.
     Left(Range<Seq>, Reason),

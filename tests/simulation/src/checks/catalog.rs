@@ -95,7 +95,7 @@ names! {
     OneResult = "a job does not have exactly one result",
     OneWayLink = "a node that can connect to its peers stays cut off",
     OnlyDisconnected = "the consumer of a temporary queue is cancelled instead of disconnected",
-    OnlyStuckGivesWay = "a dead letter is dropped although its target would take it",
+    OnlyStuckDropped = "a dead letter is dropped although its target would take it",
     Order = "messages are out of order",
     Prefetch = "a consumer gets more than its prefetch count",
     PublisherSequence = "a publisher's sequence is wrong",
@@ -149,8 +149,7 @@ names! {
     OldVersion = "the rules before the finalize",
     Purge = "a purge or a delete of chosen messages",
     Reject = "a reject",
-    StuckOverLimit = "a length limit on stuck letters",
-    StuckWithoutSpace = "a TTL or length limit, when stuck letters take the last space",
+    StuckOverLimit = "a length limit on overflowed stuck letters",
     Unsubscribed = "the end of the binding or queue that a publish was for",
 }
 

@@ -6,9 +6,9 @@
 
 use leveret_queue::account::Reason;
 
-use super::ledger::{MessageCopy, Removal, State, Step};
+use super::ledger::{MessageCopy, Removal, Step};
 use super::{Cause, Check, Checker, MessageId};
-use crate::workload::rules::{Overflow, Rules, Strategy};
+use crate::workload::rules::{Rules, Strategy};
 use crate::workload::topology::{Kind, QueueId, Stage};
 
 impl Checker<'_> {
@@ -32,11 +32,8 @@ impl Checker<'_> {
 
     /// [`Cause::OldVersion`], if a node may have run below version 10 in this period.
     pub(super) fn old_version(&self, from_ms: u64, until_ms: u64) -> Option<Cause> {
-        let finalized_ms = self.faults.keeps_messages_since_ms?;
-        // A fault can bring back a disk from before the finalize.
-        let is_possible = from_ms <= self.faults.settled_ms(finalized_ms)
-            || !self.faults.is_planned(from_ms, until_ms);
-        is_possible.then_some(Cause::OldVersion)
+        let since_ms = self.faults.keeps_messages_since_ms;
+        (self.faults.may_predate(since_ms, from_ms, until_ms)).then_some(Cause::OldVersion)
     }
 
     /// The cause for which a queue has given a message up, and has not handed it on.
@@ -44,10 +41,11 @@ impl Checker<'_> {
         let Step::Left(copy) = removal.step else {
             return None;
         };
-        if removal.has_given_way {
-            return self.cause_to_give_way(id, removal);
+        if removal.is_stuck_drop {
+            return self.cause_to_drop_stuck(&self.ledger.copies[copy], removal);
         }
         match removal.reason {
+            Reason::Deleted => return Some(Cause::Delete),
             Reason::Purged => return Some(Cause::Purge),
             Reason::Acknowledged | Reason::Moved | Reason::Damaged => return None,
             _ => {}
@@ -101,59 +99,57 @@ impl Checker<'_> {
         }
     }
 
-    /// The cause for which a queue has dropped a stuck letter.
-    fn cause_to_give_way(&self, id: MessageId, removal: &Removal) -> Option<Cause> {
-        let discards = self.discards_before(id, removal);
-        let discard = discards.filter(|own| own.node == removal.node).last()?;
-        let is_expendable = matches!(discard.reason, Reason::Expired | Reason::MaxLen);
-        let (letters, bytes) = removal.length.of(&[State::DeadLetter]);
-        let is_over_allowance = |rules: &Rules| {
-            let has_allowance = match rules.overflow {
-                None | Some(Overflow::DropHead) => true,
-                Some(Overflow::RejectToDeadLetters) => is_expendable,
-                Some(Overflow::Reject) => is_expendable && !rules.prefers_backpressure(),
-            };
-            has_allowance && rules.is_exceeded_by(letters, bytes)
+    /// A `drop-head` queue that does not say `at-least-once` keeps only as many overflowed letters
+    /// as its limit. No other stuck letter is dropped without a request.
+    fn cause_to_drop_stuck(&self, copy: &MessageCopy, removal: &Removal) -> Option<Cause> {
+        let has_overflowed = copy.last_discard == Some(Reason::MaxLen);
+        let (letters, bytes) = removal.overflowed;
+        let is_over = |rules: &Rules| {
+            rules.bounds_overflowed_letters() && rules.is_exceeded_by(letters, bytes)
         };
         let rules = self.rules_of(removal.stage, removal.at_ms, removal.at_ms);
-        if removal.reason == Reason::MaxLen && rules.iter().any(is_over_allowance) {
-            return Some(Cause::StuckOverLimit);
-        }
-        let gives_space = is_expendable
-            && self.faults.may_lack_space(removal.at_ms)
-            && rules.iter().any(|rules| {
-                !(rules.prefers_backpressure() && rules.is_exceeded_by(u64::MAX, u64::MAX))
-            });
-        gives_space.then_some(Cause::StuckWithoutSpace)
+        (has_overflowed && rules.iter().any(is_over)).then_some(Cause::StuckOverLimit)
     }
 
-    /// A letter gives way only for a cause, and only if the clients have kept it from moving on.
-    pub(super) fn judge_giving_way(
+    /// A letter is dropped only for that cause, and only if the clients have kept it from moving on.
+    pub(super) fn judge_stuck_drop(
         &self,
-        id: MessageId,
         copy: &MessageCopy,
         removal: &Removal,
     ) -> Result<(), Check> {
-        Check::RemovalAsked.judge(self.cause_to_give_way(id, removal).is_some())?;
-        let queue = self.topology.queue_of(removal.stage);
-        let is_stuck = |(since_ms, _)| {
-            let rules = self.rules_of(removal.stage, since_ms, removal.at_ms);
+        Check::RemovalAsked.judge(self.cause_to_drop_stuck(copy, removal).is_some())?;
+        Check::OnlyStuckDropped.judge(self.may_be_stuck(copy, removal.at_ms))
+    }
+
+    /// Whether the copy is a dead letter that may have been unroutable or refused by then.
+    pub(super) fn may_be_stuck(&self, copy: &MessageCopy, at_ms: u64) -> bool {
+        let queue = self.topology.queue_of(copy.stage);
+        copy.discard.is_some_and(|(since_ms, _)| {
+            let rules = self.rules_of(copy.stage, since_ms, at_ms);
             rules.iter().any(|rules| !rules.has_dead_letters)
                 || self.topology.queues[queue + 1].may_refuse()
-                || self.is_absent(Stage::Queue(queue + 1), since_ms, removal.at_ms)
-        };
-        Check::OnlyStuckGivesWay.judge(copy.discard.is_some_and(is_stuck))
+                || self.is_absent(Stage::Queue(queue + 1), since_ms, at_ms)
+        })
     }
 
     /// The cause for which the copy went with its queue. A queue that ends by itself still owes its
-    /// dead letters.
+    /// dead letters, and one that a client deletes those that are not stuck.
     pub(super) fn cause_of_deletion(&self, copy: &MessageCopy) -> Option<Cause> {
         let lifetime = &self.ledger.lifetimes[copy.lifetime];
         // A leader that has not learned of the deletion still settles the dead letters that it drops.
         let deleted_ms = lifetime.deleted_ms;
         let at_ms = deleted_ms.filter(|at_ms| copy.left_ms.is_none_or(|ms| ms >= *at_ms))?;
         if self.is_requested(lifetime, at_ms) {
-            return Some(Cause::Delete);
+            let request_ms = self.requested_ms(lifetime, at_ms);
+            let is_letter = copy
+                .discard
+                .is_some_and(|(since_ms, _)| Some(since_ms) < request_ms);
+            let is_owed = is_letter
+                && !self.may_be_stuck(copy, at_ms)
+                && !self
+                    .faults
+                    .may_predate(self.faults.forwards_at_delete_since_ms, at_ms, at_ms);
+            return (!is_owed).then_some(Cause::Delete);
         }
         let earliest_ms = self.earliest_end_ms(lifetime, at_ms)?;
         if copy

@@ -1,6 +1,6 @@
 //! The outcomes that a run's faults permit. A check applies wherever no fault voids its guarantee.
 
-use leveret_bytes::DataFeature;
+use leveret_bytes::{ClusterFeature, DataFeature};
 
 use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 
@@ -26,6 +26,8 @@ pub(crate) struct Faults {
     pub(super) member_since_ms: u64,
     /// When the last node raised its data version to 10 or more. `None` if the run began with it.
     pub(super) keeps_messages_since_ms: Option<u64>,
+    /// Likewise for version 11, from which a deleted queue forwards its dead letters.
+    pub(super) forwards_at_delete_since_ms: Option<u64>,
     /// Lost deliveries have kept their prefetch slots from the start.
     pub(super) counts_lost_deliveries: bool,
     /// The times at which a shovel or link moved to another node.
@@ -35,13 +37,15 @@ pub(crate) struct Faults {
 impl Faults {
     pub(crate) fn of(world: &World) -> Faults {
         let losses = world.clone();
+        let since_ms = |feature| crate::logs::feature_since_ms(feature, world.plan());
         Faults {
             disturbances: world.disturbances(),
             may_have_lost: Box::new(move |stored, since_ms| losses.may_have_lost(stored, since_ms)),
             may_have_wrong_time: world.may_have_wrong_time(),
             is_standalone: world.plan().standalone,
             standalone_until_ms: world.standalone_until_ms(),
-            keeps_messages_since_ms: crate::logs::keeps_messages_since_ms(world.plan()),
+            keeps_messages_since_ms: since_ms(ClusterFeature::KeptMessages),
+            forwards_at_delete_since_ms: since_ms(ClusterFeature::ForwardingDeletes),
             member_since_ms: crate::logs::first_member_ms(),
             counts_lost_deliveries: (world.plan()).starts_with(DataFeature::LostDeliveries.since()),
             mover_moves_ms: crate::logs::mover_moves_ms(),
@@ -73,11 +77,11 @@ impl Faults {
         settled_ms
     }
 
-    /// Whether a node may have taken a disk or the virtual host for nearly full at this time.
-    pub(super) fn may_lack_space(&self, at_ms: u64) -> bool {
-        self.disturbances.iter().any(|fault| {
-            fault.kind == DisturbanceKind::ShortSpace
-                && (fault.from_ms..=self.settled_ms(fault.until_ms)).contains(&at_ms)
+    /// Whether a node may have run in this period without a feature that a finalize has brought.
+    pub(super) fn may_predate(&self, since_ms: Option<u64>, from_ms: u64, until_ms: u64) -> bool {
+        // A fault can bring back a disk from before the finalize.
+        since_ms.is_some_and(|since_ms| {
+            from_ms <= self.settled_ms(since_ms) || !self.is_planned(from_ms, until_ms)
         })
     }
 

@@ -50,6 +50,8 @@ pub(super) struct MessageCopy {
     pub(super) reservations: Vec<Reservation>,
     /// When and why a rule first removed it.
     pub(super) discard: Option<(u64, Reason)>,
+    /// Why the latest leader removed it. An earlier one may not have committed its own reason.
+    pub(super) last_discard: Option<Reason>,
     pub(super) left_ms: Option<u64>,
     pub(super) is_acked: bool,
     /// The queue has refused it, and stores it only as a dead letter.
@@ -131,13 +133,15 @@ pub(super) struct Removal {
     pub(super) length: Length,
     /// For a drop by a length limit, the overhead of the queue's messages just before.
     pub(super) overhead_bytes: u64,
+    /// For the drop of a stuck letter, the number and body bytes of the overflowed letters just before.
+    pub(super) overflowed: (u64, u64),
     /// An older copy that was never delivered still waits.
     pub(super) passes_older: bool,
     /// A rule has removed the copy before, for the same reason; or a deposed leader repeats a purge
     /// that its successor has answered.
     pub(super) is_repeat: bool,
     /// The queue has dropped the copy as a stuck letter.
-    pub(super) has_given_way: bool,
+    pub(super) is_stuck_drop: bool,
     /// The node may have run on a copy of its disk from when it was the only member.
     pub(super) is_on_lone_copy: bool,
 }
@@ -176,7 +180,7 @@ struct Machine {
     /// Set from a takeover from another node until the machine serves or applies an entry.
     displaced: Option<Displaced>,
     /// The stuck letter that leaves next.
-    giving_way: Option<Seq>,
+    stuck_drop: Option<Seq>,
 }
 
 /// The part of the ledger that a takeover has replaced. A node that returns from a partition can
@@ -270,6 +274,13 @@ fn describe(event: &Event<'_>) -> String {
 }
 
 impl Machine {
+    /// The number and body bytes of the dead letters that a length limit has removed.
+    fn overflowed(&self, copies: &[MessageCopy]) -> (u64, u64) {
+        let letters = self.live.values().map(|(copy, _)| &copies[*copy]);
+        let overflowed = letters.filter(|copy| matches!(copy.last_discard, Some(Reason::MaxLen)));
+        overflowed.fold((0, 0), |sum, copy| (sum.0 + 1, sum.1 + copy.body_bytes))
+    }
+
     /// Moves a copy into `state`, or out of the queue.
     fn set(&mut self, seq: Seq, copy: CopyId, bytes: u64, state: Option<State>) {
         if let Some((_, before)) = self.live.remove(&seq) {
@@ -551,6 +562,16 @@ impl Change<'_> {
                     lifetime.deleted_ms.is_some() && at_ms < crate::logs::first_member_ms();
                 self.ledger.machines_begun += 1;
                 let number = self.ledger.machines_begun;
+                // A queue that only forwards its dead letters replaces no machine of its successor.
+                let later = &self.ledger.lifetimes[self.lifetime + 1..];
+                let has_ended = self.ledger.lifetimes[self.lifetime].deleted_ms.is_some();
+                if has_ended && later.iter().any(|other| other.stage == self.stage) {
+                    self.machine = Machine {
+                        number,
+                        ..Machine::default()
+                    };
+                    return;
+                }
                 let previous = self.ledger.newest_machines.insert(self.stage, number);
                 let begun_ms = self.ledger.last_begun_ms.insert(self.stage, at_ms);
                 let previous = previous.filter(|previous| *previous != self.machine.number);
@@ -597,9 +618,10 @@ impl Change<'_> {
                 self.remove(seq, reason, Step::Discarded);
                 if let Some(copy) = self.set(seq, Some(State::DeadLetter)) {
                     copy.discard.get_or_insert((at_ms, reason));
+                    copy.last_discard = Some(reason);
                 }
             }
-            Event::GaveWay(seq) => self.machine.giving_way = Some(seq),
+            Event::GaveWay(seq) => self.machine.stuck_drop = Some(seq),
             Event::Left(seqs, reason) => {
                 self.ledger.lifetimes[self.lifetime].has_uncertain_size |=
                     reason == Reason::Damaged;
@@ -656,6 +678,7 @@ impl Change<'_> {
             returns: Vec::new(),
             reservations: Vec::new(),
             discard: is_passed_on.then_some((self.at_ms, Reason::MaxLen)),
+            last_discard: is_passed_on.then_some(Reason::MaxLen),
             is_passed_on,
             left_ms: None,
             is_acked: false,
@@ -731,9 +754,10 @@ impl Change<'_> {
                 Reason::MaxLen => self.machine.overhead_bytes(&self.ledger.copies),
                 _ => 0,
             },
+            overflowed: (0, 0),
             passes_older: false,
             is_repeat: false,
-            has_given_way: false,
+            is_stuck_drop: false,
             is_on_lone_copy: super::raft::is_lone_copy(self.node),
         }
     }
@@ -744,9 +768,15 @@ impl Change<'_> {
         };
         let (copies, mut older) = (&self.ledger.copies, self.machine.live.range(..seq));
         let copy = &copies[id];
+        let is_stuck_drop = self.machine.stuck_drop == Some(seq);
         let removal = Removal {
             state: Some(state),
-            has_given_way: self.machine.giving_way == Some(seq),
+            is_stuck_drop,
+            overflowed: if is_stuck_drop {
+                self.machine.overflowed(copies)
+            } else {
+                (0, 0)
+            },
             passes_older: reason == Reason::MaxLen
                 && older.any(|(_, it)| {
                     let older = &copies[it.0];
@@ -757,7 +787,7 @@ impl Change<'_> {
                     && self.ledger.newest_machines.get(&self.stage) > Some(&self.machine.number),
             ..self.removal(copy.message, copy.body_bytes, reason, step(id))
         };
-        self.machine.giving_way = None;
+        self.machine.stuck_drop = None;
         self.add(removal);
         match reason {
             Reason::Acknowledged => self.note(seq, Action::Acked),

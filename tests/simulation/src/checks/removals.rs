@@ -13,8 +13,8 @@
 //! - A refusal, if the queue would have been over a limit, and no consumer had free slots for all
 //!   waiting messages.
 //! - A removal at the delivery limit, if clients have seen more deliveries than that limit.
-//! - The drop of a stuck letter, if the queue's letters were over a limit, or if a TTL or a limit had
-//!   removed it and space was short.
+//! - The drop of a stuck letter, if it had overflowed, and such letters were over the limit of a
+//!   `drop-head` queue that does not say `at-least-once`.
 //! - An ack or a reject, if a client sent it, and not in a refused transaction.
 //! - A purge, if a request was in flight and no consumer held the message.
 //! - A queue's deletion, if a request was in flight, or the queue had no consumer for its
@@ -78,8 +78,9 @@ impl Checker<'_> {
             (Step::Left(copy), reason) => {
                 let copy = &self.ledger.copies[copy];
                 match reason {
-                    _ if removal.has_given_way => self.judge_giving_way(id, copy, removal),
+                    _ if removal.is_stuck_drop => self.judge_stuck_drop(copy, removal),
                     Reason::Acknowledged | Reason::Moved => self.judge_ack(id, copy, removal),
+                    Reason::Deleted => self.judge_delete(copy, removal),
                     Reason::Purged if removal.is_repeat => Ok(()),
                     Reason::Purged => self.judge_purge(removal),
                     // `loss` accepts that only where a fault has destroyed data.
@@ -163,6 +164,14 @@ impl Checker<'_> {
         Check::RemovalOfReady.judge(removal.state != Some(State::Unacked))
     }
 
+    /// A delete empties a queue that stays to forward its dead letters.
+    fn judge_delete(&self, copy: &MessageCopy, removal: &Removal) -> Judged {
+        let lifetime = &self.ledger.lifetimes[copy.lifetime];
+        Check::QueueDelete.judge(self.is_requested(lifetime, removal.at_ms))?;
+        let is_letter = removal.state == Some(State::DeadLetter);
+        Check::OnlyStuckDropped.judge(!is_letter || self.may_be_stuck(copy, removal.at_ms))
+    }
+
     fn judge_expiry(&self, id: MessageId, copy: &MessageCopy, removal: &Removal) -> Judged {
         let (message, at_ms) = (&self.history.messages[id], removal.at_ms);
         if let Stage::Inlet(queue) = removal.stage
@@ -234,10 +243,7 @@ impl Checker<'_> {
     /// The length that a limit of these rules applies to.
     fn length(&self, removal: &Removal, rules: &Rules, more: &[State]) -> (u64, u64) {
         let mut states = [&[State::Waiting], more].concat();
-        // The ledger cannot tell the stuck letters, which count, from those in flight.
-        let queue = &self.topology.queues[self.topology.queue_of(removal.stage)];
-        let counts_letters = rules.refuses() && queue.may_keep_dead_letters();
-        states.extend(counts_letters.then_some(State::DeadLetter));
+        states.extend(rules.prefers_backpressure().then_some(State::DeadLetter));
         // Reading a stream removes nothing.
         states.extend(self.is_stream(removal.stage).then_some(State::Unacked));
         let (messages, body_bytes) = removal.length.of(&states);
@@ -366,8 +372,14 @@ impl Checker<'_> {
 
     /// Whether a client has asked for this deletion.
     pub(super) fn is_requested(&self, lifetime: &Lifetime, at_ms: u64) -> bool {
-        let mut requests = self.history.deletes.iter();
-        requests.any(|it| it.stage == lifetime.stage && it.overlaps(at_ms, at_ms))
+        self.requested_ms(lifetime, at_ms).is_some()
+    }
+
+    /// When a client first asked for this deletion.
+    pub(super) fn requested_ms(&self, lifetime: &Lifetime, at_ms: u64) -> Option<u64> {
+        let is_open = |it: &&Period| it.stage == lifetime.stage && it.overlaps(at_ms, at_ms);
+        let requests = self.history.deletes.iter().filter(is_open);
+        requests.map(|request| request.from_ms).min()
     }
 
     /// The earliest time at which the broker may have ended the queue, which it deleted at `at_ms`.

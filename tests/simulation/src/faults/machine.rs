@@ -1,16 +1,14 @@
 //! Faults of processes, disks, memory and clocks that destroy no synced data.
 
 use std::io::ErrorKind;
-use std::path::Path;
 
-use leveret_storage::disk::{Disk, sim};
+use leveret_storage::disk::sim;
 use tokio::sync::oneshot;
 
 use super::Fault;
 use crate::host::{Hardware, MEMORY_BYTES};
-use crate::world::{DATA_DIR, Event, NodeId, Outage, World};
+use crate::world::{Event, NodeId, Outage, World};
 
-const DISK_BYTES: u64 = 1 << 40;
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 impl Fault {
@@ -104,21 +102,18 @@ impl Fault {
 
     /// Leaves less free space than the alarm's limit, or none.
     pub(super) async fn fill_disk(&mut self) {
-        /// Just above the default of `disk_free_limit`, where stuck letters give way.
+        /// Just above the default of `disk_free_limit`, so that the clients raise the alarm.
         const NEAR_ALARM_BYTES: u64 = 50_200_000;
         let nodes = self.some_nodes();
         let free = self.random.choose([0, 1 << 20, 30 << 20, NEAR_ALARM_BYTES]);
         self.world
             .note(format_args!("fault: {free} bytes free on {nodes:?}"));
         for &node in &nodes {
-            let disk = self.world.disk(node);
-            disk.set_capacity(DISK_BYTES);
-            let space = disk.space(Path::new(DATA_DIR)).expect("a simulated disk");
-            disk.set_capacity(DISK_BYTES - space.available_bytes + free);
+            self.world.set_free_space(node, Some(free));
         }
         self.last().await;
         for &node in &nodes {
-            self.world.disk(node).set_capacity(DISK_BYTES);
+            self.world.set_free_space(node, None);
         }
         self.world
             .note(format_args!("fault: space again on {nodes:?}"));

@@ -250,11 +250,7 @@ impl Fault {
         self.world.reached(&format!("fault: {name}"));
         // The world records the ends of processes by itself.
         let is_exit = matches!(self.kind, Kind::Kill | Kind::Restart);
-        let disturbance = match self.kind {
-            Kind::FullDisk => DisturbanceKind::ShortSpace,
-            _ => DisturbanceKind::Other,
-        };
-        let _disturbing = (!is_exit).then(|| self.world.disturb(None, disturbance));
+        let _disturbing = (!is_exit).then(|| self.world.disturb(None, DisturbanceKind::Other));
         match self.kind {
             Kind::Kill => self.end_process(World::crash).await,
             Kind::PowerCut => self.end_process(World::cut_power).await,

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::archive::VHOST;
 use super::{Procedure, commands};
 use crate::kernel;
-use crate::world::NodeId;
+use crate::world::{NodeId, World};
 
 pub(super) const OUTCOMES: [&str; 5] = [
     "backup",
@@ -29,46 +29,57 @@ pub(super) struct Backup {
     expected: Vec<u64>,
 }
 
+/// Runs `backup` or `restore` against `node`, on a real file with the content `file`. Returns
+/// the file's content afterwards.
+pub(crate) async fn run_tool(
+    world: &World,
+    node: NodeId,
+    words: &[&str],
+    file: &[u8],
+    before_request: impl AsyncFn(),
+) -> Result<Vec<u8>, String> {
+    let name = words[0].to_owned();
+    let dir = tempdir().expect("a temporary directory");
+    let path = dir.path().join("backup").display().to_string();
+    std::fs::write(&path, file).expect("a temporary file");
+    let command = leveret_backup::commands()
+        .into_iter()
+        .find(|it| it.get_name() == name);
+    let matches = command
+        .expect("a command")
+        .get_matches_from([words, &["--quiet", &path]].concat());
+    let (sender, mut requests) = mpsc::unbounded_channel();
+    let remote = Remote::with_transport(move |request, limit| {
+        let (reply, replied) = oneshot::channel();
+        let _ = sender.send((request, limit, reply));
+        kernel::block_on(replied).expect("a reply")
+    });
+    world.note(format_args!("operator: {words:?} on n{node}"));
+    let tool =
+        world.spawn(async move { leveret_backup::run_through(Some(remote), &name, &matches) });
+    while let Some((request, limit, reply)) = requests.recv().await {
+        before_request().await;
+        let own = world.clone();
+        world.spawn(
+            async move { drop(reply.send(commands::send(&own, node, request, limit).await)) },
+        );
+    }
+    let result = tool
+        .await
+        .map_err(|failure| failure.text.replace(&path, "FILE").replace('\n', " "));
+    world.note(format_args!("operator: {}: {result:?}", words[0]));
+    result.map(|()| std::fs::read(&path).expect("a temporary file"))
+}
+
 impl Procedure {
-    /// Runs `backup` or `restore` against `node`, on a real file with the content `file`. Returns
-    /// the file's content afterwards.
     pub(super) async fn run_tool(
         &self,
         node: NodeId,
         words: &[&str],
         file: &[u8],
     ) -> Result<Vec<u8>, String> {
-        let (world, name) = (&self.world, words[0].to_owned());
-        let dir = tempdir().expect("a temporary directory");
-        let path = dir.path().join("backup").display().to_string();
-        std::fs::write(&path, file).expect("a temporary file");
-        let command = leveret_backup::commands()
-            .into_iter()
-            .find(|it| it.get_name() == name);
-        let matches = command
-            .expect("a command")
-            .get_matches_from([words, &["--quiet", &path]].concat());
-        let (sender, mut requests) = mpsc::unbounded_channel();
-        let remote = Remote::with_transport(move |request, limit| {
-            let (reply, replied) = oneshot::channel();
-            let _ = sender.send((request, limit, reply));
-            kernel::block_on(replied).expect("a reply")
-        });
-        world.note(format_args!("operator: {words:?} on n{node}"));
-        let tool =
-            world.spawn(async move { leveret_backup::run_through(Some(remote), &name, &matches) });
-        while let Some((request, limit, reply)) = requests.recv().await {
-            self.pause(LATENCY_MS).await;
-            let world = world.clone();
-            self.world.spawn(async move {
-                drop(reply.send(commands::send(&world, node, request, limit).await))
-            });
-        }
-        let result = tool
-            .await
-            .map_err(|failure| failure.text.replace(&path, "FILE").replace('\n', " "));
-        world.note(format_args!("operator: {}: {result:?}", words[0]));
-        result.map(|()| std::fs::read(&path).expect("a temporary file"))
+        let latency = async || self.pause(LATENCY_MS).await;
+        run_tool(&self.world, node, words, file, latency).await
     }
 
     pub(super) async fn back_up(&self, words: &[&'static str]) -> Backup {

@@ -108,12 +108,24 @@ pub(crate) async fn check_mirrors(
 pub(crate) async fn message_tool(
     world: &World,
     node: NodeId,
-    (vhost, queue): (&str, &str),
+    queue: (&str, &str),
     operation: &str,
     data: Value,
 ) -> Result<Value, String> {
+    message_tool_with(world, node, queue, operation, data, &[]).await
+}
+
+/// Like [`message_tool`], with further switches.
+pub(crate) async fn message_tool_with(
+    world: &World,
+    node: NodeId,
+    (vhost, queue): (&str, &str),
+    operation: &str,
+    data: Value,
+    switches: &[&str],
+) -> Result<Value, String> {
     let data = data.to_string();
-    let request = parse(&[
+    let words = [
         "messages_write",
         queue,
         operation,
@@ -121,7 +133,8 @@ pub(crate) async fn message_tool(
         vhost,
         "--data",
         &data,
-    ]);
+    ];
+    let request = parse(&[&words, switches].concat());
     let result = match send(world, node, request, TIMEOUT)
         .await
         .map(|reply| reply.result)

@@ -18,7 +18,7 @@ impl Procedure {
         let max_bytes = self.pick(&[0, 1000, 100_000]).unwrap_or_default();
         let limits = format!(r#"{{"max-bytes":{max_bytes}}}"#);
         // A block delays publishes and the acks behind them, as an alarm does.
-        let _blocked = self.world.disturb(None, DisturbanceKind::ShortSpace);
+        let _blocked = self.world.disturb(None, DisturbanceKind::Other);
         let set = self
             .ctl(self.member(), &["set_vhost_limits", &limits])
             .await;

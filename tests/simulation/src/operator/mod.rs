@@ -24,7 +24,8 @@ use crate::random::Random;
 use crate::world::{DisturbanceKind, HTTP_IP, NodeId, Plan, Role, World};
 use crate::{logs, trace};
 use archive::Archive;
-pub(crate) use commands::{check_mirrors, ctl, message_tool};
+pub(crate) use backup::run_tool;
+pub(crate) use commands::{check_mirrors, ctl, message_tool, message_tool_with};
 use migration::Migration;
 pub(crate) use next_step::restart_if_safe;
 
@@ -104,7 +105,7 @@ impl Operator {
         // The last machine is the target of the final restore.
         plan.spares += usize::from(operations.contains(&Backup));
         if operations.contains(&Finalize) {
-            plan.version = version::OLDEST_SERVED;
+            plan.version = random.choose([version::OLDEST_SERVED, version::NEWEST - 1]);
             version::set_initial(plan.version);
         }
         let migrates = random.one_in(6);

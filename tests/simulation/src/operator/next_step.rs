@@ -56,7 +56,7 @@ pub(crate) async fn restart_if_safe(
 /// because the answer must allow for it.
 fn has_further_fault(world: &World, stopped: NodeId, asked_ms: u64) -> bool {
     world.disturbances().iter().any(|fault| match fault.kind {
-        DisturbanceKind::ShortSpace | DisturbanceKind::Other => fault.until_ms > asked_ms,
+        DisturbanceKind::Other => fault.until_ms > asked_ms,
         DisturbanceKind::Exit | DisturbanceKind::Planned => {
             fault.node != Some(stopped) && fault.from_ms >= asked_ms
         }

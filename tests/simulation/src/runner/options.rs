@@ -7,6 +7,7 @@ use clap::{Command, arg, value_parser};
 use tracing::level_filters::LevelFilter;
 
 use crate::faults::Kind;
+use crate::table;
 use crate::workload::features::Feature;
 
 /// Set by `build.rs`.
@@ -25,6 +26,10 @@ pub(crate) struct Options {
     pub(crate) features: Vec<Feature>,
     /// Each seed only forms a cluster by peer discovery.
     pub(crate) formation: bool,
+    /// Each seed is a run of the table of states, operations and handovers.
+    pub(crate) table: bool,
+    /// Limits the table to one cell, state or operation.
+    pub(crate) cell: Option<String>,
     pub(crate) trace: bool,
     pub(crate) log: LevelFilter,
     pub(crate) twice: bool,
@@ -40,7 +45,9 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn parse() -> Options {
         let args = [
-            arg!(<seeds> "A seed, FIRST..LAST (both included), or FIRST..").value_parser(seeds),
+            arg!([seeds] "A seed, FIRST..LAST (both included), or FIRST..")
+                .value_parser(seeds)
+                .required_unless_present("table"),
             arg!(--jobs <COUNT> "Seeds that run at once [default: one for each core]")
                 .value_parser(value_parser!(u16).range(1..)),
             arg!(--"cpu-minutes" <MINUTES> "Start no seed after this much processor time")
@@ -51,6 +58,10 @@ impl Options {
                 .value_parser(faults),
             arg!(--features <LIST> "Use these features often in every seed").value_parser(features),
             arg!(--formation "Make every seed a run of peer discovery"),
+            arg!(--table "Run the table of states and operations; a seed picks nodes and handover"),
+            arg!(--cell <NAME> "Run only this cell, state or operation, such as purge.unacked")
+                .value_parser(table::parse_selection)
+                .requires("table"),
             arg!(--trace "Print the faults, operations and actions of clients"),
             arg!(--log <LEVEL> "Print the nodes' logs: error, warn, info, debug or trace")
                 .value_parser(value_parser!(LevelFilter)),
@@ -71,7 +82,7 @@ impl Options {
             .get_matches();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Options {
-            seeds: matches.remove_one("seeds").expect("a required argument"),
+            seeds: matches.remove_one("seeds").unwrap_or(1..=table::runs()),
             jobs: matches.remove_one::<u16>("jobs").map_or(cores, usize::from),
             cpu_minutes: matches.remove_one("cpu-minutes"),
             seed_cpu_seconds: matches
@@ -80,6 +91,8 @@ impl Options {
             faults: matches.remove_one("faults"),
             features: matches.remove_one("features").unwrap_or_default(),
             formation: matches.get_flag("formation"),
+            table: matches.get_flag("table"),
+            cell: matches.remove_one("cell"),
             trace: matches.get_flag("trace"),
             log: matches.remove_one("log").unwrap_or(LevelFilter::OFF),
             twice: matches.get_flag("twice"),
@@ -110,9 +123,14 @@ impl Options {
             [] => String::new(),
             listed => format!(" --features {}", feature_names(listed)),
         };
-        let formation = if self.formation { " --formation" } else { "" };
+        let kind = match &self.cell {
+            Some(cell) => format!(" --table --cell {cell}"),
+            None if self.table => " --table".to_owned(),
+            None if self.formation => " --formation".to_owned(),
+            None => String::new(),
+        };
         format!(
-            "cargo run --profile {profile} -p leveret-simulation -- {seed}{faults}{features}{formation} --trace --log info"
+            "cargo run --profile {profile} -p leveret-simulation -- {seed}{faults}{features}{kind} --trace --log info"
         )
     }
 }

@@ -213,9 +213,14 @@ impl Rules {
         self.has_dead_letters && self.overflow == Some(Overflow::RejectToDeadLetters)
     }
 
-    /// Whether the owner has asked to hold publishers back instead of ever dropping a dead letter.
+    /// Whether dead letters count towards the length limit, and so hold publishers back.
     pub(crate) fn prefers_backpressure(&self) -> bool {
         self.strategy == Some(Strategy::AtLeastOnce) && self.overflow == Some(Overflow::Reject)
+    }
+
+    /// Whether the length limit also bounds the stuck letters that have overflowed.
+    pub(crate) fn bounds_overflowed_letters(&self) -> bool {
+        !self.refuses() && self.strategy != Some(Strategy::AtLeastOnce)
     }
 
     /// The keys of a policy or, with the prefix `x-`, the arguments. Dead letters go to `next`.

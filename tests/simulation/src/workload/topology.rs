@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::rules::{Precedence, Rules, Strategy};
+use super::rules::{Precedence, Rules};
 
 /// An index into [`Topology::queues`].
 pub(crate) type QueueId = usize;
@@ -147,15 +147,6 @@ impl Queue {
 
     pub(crate) fn has_dead_letters(&self) -> bool {
         self.outlet == Some(Outlet::DeadLetters)
-    }
-
-    /// Whether, under any policy, a dead letter stays until a queue has accepted it.
-    pub(crate) fn may_keep_dead_letters(&self) -> bool {
-        let keeps = |rules: Rules| match rules.strategy {
-            Some(strategy) => strategy == Strategy::AtLeastOnce,
-            None => self.kind != Kind::NonDurable,
-        };
-        self.has_dead_letters() && self.may(keeps)
     }
 
     pub(crate) fn may_refuse(&self) -> bool {

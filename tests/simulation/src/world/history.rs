@@ -61,8 +61,6 @@ pub(crate) enum DisturbanceKind {
     Exit,
     /// The link between the node and the clients holds bytes back.
     ClientLink,
-    /// A disk or the clients' virtual host is full, or nearly so.
-    ShortSpace,
     Other,
 }
 

@@ -10,9 +10,11 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use parking_lot::MutexGuard;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
@@ -33,6 +35,7 @@ pub(crate) type NodeId = usize;
 /// The machine of the clients and the operator. It never fails.
 pub(crate) const CLIENTS: usize = 100;
 const AMQP_PORT: u16 = 5672;
+const DISK_BYTES: u64 = 1 << 40;
 const POLL_MS: u64 = 20;
 
 /// The role that the operator intends for a machine.
@@ -213,6 +216,16 @@ impl World {
 
     pub(crate) fn disk(&self, node: NodeId) -> SimDisk {
         self.hardware(node).disk.clone()
+    }
+
+    /// Lets another program fill the node's disk up to `free_bytes`, or with `None` release it.
+    pub(crate) fn set_free_space(&self, node: NodeId, free_bytes: Option<u64>) {
+        let disk = self.disk(node);
+        disk.set_capacity(DISK_BYTES);
+        if let Some(free_bytes) = free_bytes {
+            let space = disk.space(Path::new(DATA_DIR)).expect("a simulated disk");
+            disk.set_capacity(DISK_BYTES - space.available_bytes + free_bytes);
+        }
     }
 
     /// Adds a line to the trace.

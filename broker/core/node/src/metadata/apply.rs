@@ -102,6 +102,7 @@ impl MetadataLog {
         for change in &outcome.queues_changed {
             if change.before.name != change.after.name {
                 // Clients know an ending queue only by its former name.
+                history::report(change.before.id.0, || history::Event::Deleted);
                 self.base.connections.queue_deleted(&change.before);
             }
             let old = settings(&change.before, version);

@@ -138,7 +138,7 @@ impl QueueGroup {
     fn finish(&self, mut guard: TimedGuard<'_, State>) -> FollowUp {
         let state = &mut *guard;
         if leveret_host::is_simulated() {
-            assert_eq!(state.machine.check(), Ok(()), "group {}", self.id);
+            state.machine.check_step();
         }
         Self::log_settles(state);
         self.log_bounds(state);

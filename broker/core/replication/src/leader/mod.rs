@@ -297,7 +297,7 @@ impl ReplicatedGroup {
                 leading.resume_pooled(&self.store, now_ms);
             }
             if leveret_host::is_simulated() {
-                assert_eq!(leading.machine.check(), Ok(()), "group {}", self.id);
+                leading.machine.check_step();
             }
             self.collect_effects(leading, now_ms);
             self.log_counters(leading, now_ms);

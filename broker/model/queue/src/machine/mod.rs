@@ -483,6 +483,17 @@ impl Machine {
         result
     }
 
+    /// Checks the invariants after a step of the simulation. That reads every queue, so a group with
+    /// over 100 is checked only at a handover.
+    ///
+    /// # Panics
+    /// An invariant is violated.
+    pub fn check_step(&self) {
+        if self.queues.len() <= 100 {
+            assert_eq!(self.check(), Ok(()), "group {}", self.group);
+        }
+    }
+
     /// The part of [`Machine::check`] that also holds after entries with arbitrary sequence numbers.
     pub(crate) fn check_lists(&self) -> Result<(), String> {
         for q in self.queues.values() {

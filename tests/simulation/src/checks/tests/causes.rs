@@ -99,14 +99,15 @@ fn mandatory_delayed_message_is_not_dropped_when_it_is_unroutable() {
     run.fails(UNASKED);
 }
 
-/// An unroutable letter that became one for `reason`, and gives way at 1000 ms.
-fn letter_that_gave_way(reason: Reason) -> Run {
+/// An unroutable letter that became one for `reason`, and is dropped at 1000 ms.
+fn dropped_stuck_letter(reason: Reason) -> Run {
     let mut run = Run::filled(&[DEAD_LETTERS], 1, with_dead_letters(ttl(0)));
     run.unbind(1);
     if reason == Reason::Rejected {
         run.event(400, 0, Event::Delivered(1));
         run.deliver(0, 1, Some(Verdict::Reject)).queue = 0;
     }
+    run.arguments().max_length = Some(0);
     run.event(950, 0, Event::Discarded(1, reason));
     run.event(1000, 0, Event::GaveWay(1));
     run.leave(1000, 0, Reason::MaxLen);
@@ -114,43 +115,36 @@ fn letter_that_gave_way(reason: Reason) -> Run {
 }
 
 #[test]
-fn stuck_letter_gives_way_beyond_a_length_limit_that_drops() {
-    for reason in [Reason::Expired, Reason::Rejected] {
-        let mut run = letter_that_gave_way(reason);
-        run.arguments().max_length = Some(1);
-        run.fails(UNASKED);
-        run.arguments().max_length = Some(0);
-        run.passes();
-        for overflow in [Overflow::RejectToDeadLetters, Overflow::Reject] {
-            run.arguments().overflow = Some(overflow);
-            assert_eq!(run.checker().check().is_ok(), reason == Reason::Expired);
-        }
-        run.arguments().strategy = Some(Strategy::AtLeastOnce);
-        run.fails(UNASKED);
-    }
+fn only_an_overflowed_stuck_letter_is_dropped() {
+    dropped_stuck_letter(Reason::MaxLen).passes();
+    dropped_stuck_letter(Reason::Expired).fails(UNASKED);
+    dropped_stuck_letter(Reason::Rejected).fails(UNASKED);
 }
 
 #[test]
-fn only_an_expendable_letter_gives_way_to_short_space() {
-    let mut run = letter_that_gave_way(Reason::Rejected);
-    run.disturb(DisturbanceKind::ShortSpace, 1);
-    run.fails(UNASKED);
-    let mut run = letter_that_gave_way(Reason::Expired);
-    run.disturb(DisturbanceKind::Other, 1);
-    run.fails(UNASKED);
-    run.disturb(DisturbanceKind::ShortSpace, 1);
-    run.passes();
+fn queue_that_says_at_least_once_drops_no_stuck_letter() {
+    let mut run = dropped_stuck_letter(Reason::MaxLen);
     run.arguments().strategy = Some(Strategy::AtLeastOnce);
-    run.arguments().overflow = Some(Overflow::Reject);
-    run.passes();
-    run.arguments().max_length = Some(1);
     run.fails(UNASKED);
 }
 
 #[test]
-fn letter_that_only_waits_for_the_broker_does_not_give_way() {
-    let mut run = letter_that_gave_way(Reason::Expired);
-    run.arguments().max_length = Some(0);
+fn letter_that_only_waits_for_the_broker_is_not_dropped() {
+    let mut run = dropped_stuck_letter(Reason::MaxLen);
     run.history.absences.clear();
     run.fails("although its target would take it");
+}
+
+#[test]
+fn delete_removes_a_letter_only_if_it_is_stuck() {
+    let mut run = Run::filled(&[DEAD_LETTERS], 1, with_dead_letters(ttl(0)));
+    run.event(950, 0, Event::Discarded(1, Reason::Expired));
+    run.history.deletes.push(period(Stage::Queue(0), 990, 1010));
+    run.event(1000, 0, Event::Deleted);
+    run.fails("lost");
+    run.faults.forwards_at_delete_since_ms = Some(u64::MAX);
+    run.passes();
+    run.faults.forwards_at_delete_since_ms = None;
+    run.unbind(1);
+    run.passes();
 }

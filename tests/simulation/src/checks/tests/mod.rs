@@ -68,6 +68,7 @@ impl Run {
                 is_standalone: false,
                 standalone_until_ms: 0,
                 keeps_messages_since_ms: None,
+                forwards_at_delete_since_ms: None,
                 member_since_ms: 0,
                 counts_lost_deliveries: true,
                 mover_moves_ms: Vec::new(),
