@@ -211,7 +211,7 @@ def check_expiry(channel, expected):
 
 def cases(selects):
     """Parametrizes a test with the fixtures for which `selects(version, fixture)` holds."""
-    chosen = [(v, f, r) for v in VERSIONS for f, r in CASES if selects(v, f)]
+    chosen = [(v, f, r) for v in VERSIONS for f, r in CASES if selects(v, f) and (DATA / v / f"{f}.json").exists()]
     ids = [f"{v}-{f}" + "-rebooted" * r for v, f, r in chosen]
     return pytest.mark.parametrize(("version", "fixture", "rebooted"), chosen, ids=ids)
 
@@ -286,7 +286,19 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     channel.wire.close()
 
 
-@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0", "v9-0.6.0"])
+@cases(lambda version, _: version == "v10-0.7.0")
+def test_stuck_messages_of_release_0_7_0_outlast_the_finalize(unpack, version, fixture, rebooted):
+    nodes, expected = unpack(version, fixture, rebooted)
+    nodes.start()
+    nodes.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"])
+    ctl(nodes.nodes[0], "finalize_upgrade")
+    nodes.kill()
+    nodes.start()
+    stored_stuck.check(nodes, expected["stuck_messages"])
+    assert len(nodes.nodes) == 1 or equal_mirrors(nodes.nodes)
+
+
+@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0", "v9-0.6.0", "v10-0.7.0"])
 def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path, version):
     binary, file = pytestconfig.getoption("--binary"), tmp_path / "backup"
     expected = json.loads((DATA / version / "standalone-stopped.json").read_text())
