@@ -264,6 +264,22 @@ def test_open_transactions_are_counted_and_refused_before_they_raise_the_alarm(l
         assert json.loads(ctl(server, "memory_breakdown", "--formatter", "json"))["transactions"]["bytes"] == 0
 
 
+def test_open_transaction_of_mandatory_messages_raises_no_alarm_that_blocks_its_commit(launch, name):
+    with limited(launch, name, 1024).server as server:
+        channel = channel_of(server)
+        channel.declare(name)
+        channel.call("tx.select")
+        before = anonymous(server)
+        for _ in range(15 * 16):
+            channel.publish("", name, bytes(MIB // 16), mandatory=True)
+        channel.qos(0)
+        # The messages alone exceed this watermark, and so would a copy of them.
+        ctl(server, "set_vm_memory_high_watermark", "absolute", str(before + 12 * MIB))
+        channel.publish("", name, b"last", mandatory=True)
+        channel.call("tx.commit")
+        assert channel.declare(name, passive=True).message_count == 15 * 16 + 1
+
+
 def test_consumer_that_never_acknowledges_is_paused_when_memory_is_low(launch, name):
     managed, total = limited(launch, name, 128), 3_000_000
     with managed.server as server:

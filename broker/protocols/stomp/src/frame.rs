@@ -232,6 +232,11 @@ impl Frame {
         parse(&self.get(name)?.to_ascii_lowercase())
     }
 
+    /// The size of the frame's headers and body.
+    pub fn content_bytes(&self) -> usize {
+        self.text.len() + self.body.len()
+    }
+
     /// The memory that the frame takes.
     pub fn bytes(&self) -> usize {
         size_of::<Frame>()

@@ -93,7 +93,9 @@ use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 pub use crate::base::random::name as random_name;
 pub use crate::base::resources::held::Held;
 pub use crate::queues::amended::amended_properties;
-pub use channel::{MessageFilter, Modified, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
+pub use channel::{
+    MessageFilter, Modified, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe, TransactionSize,
+};
 pub use channels::{Channels, generations};
 pub use connection::{Heartbeats, Lifecycle, ProtocolConnection, Reading};
 pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};

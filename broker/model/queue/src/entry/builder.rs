@@ -506,8 +506,13 @@ impl EntryBuilder {
         self.end(at);
     }
 
+    /// The offset at which the next op will begin.
+    pub fn next_offset(&self) -> usize {
+        self.buf.len()
+    }
+
     /// The message of the op at `at`, before the entry is finished.
-    pub(crate) fn copy_message(&self, at: usize) -> Option<super::Message> {
+    pub fn copy_message(&self, at: usize) -> Option<super::Message> {
         let length = u32_at(&self.buf, at + 4)? as usize;
         let mut op = [self.buf.get(at..at + length)?, self.omitted()].concat();
         omitted::lengthen(&mut op, 4, self.omitted());

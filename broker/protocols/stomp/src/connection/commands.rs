@@ -1,6 +1,6 @@
 //! Validates each frame, and translates it into steps.
 
-use leveret_node::session::{BindingSpec, Held};
+use leveret_node::session::{BindingSpec, Held, TransactionSize};
 use leveret_queue::Settle;
 use leveret_queue::memory::{Area, Charge};
 
@@ -22,6 +22,8 @@ pub(super) struct Transaction {
     pub steps: Vec<Step>,
     /// The receipts of its SEND frames, which follow the commit.
     receipts: Vec<Step>,
+    size: TransactionSize,
+    /// The memory of its steps.
     bytes: usize,
     charge: Charge,
     held: Held,
@@ -249,6 +251,7 @@ impl Connection {
         let transaction = Transaction {
             steps: Vec::new(),
             receipts: Vec::new(),
+            size: TransactionSize::default(),
             bytes: 0,
             charge: Charge::new(Area::Transactions, 0),
             held: Held::default(),
@@ -268,7 +271,10 @@ impl Connection {
             .ok_or_else(|| bad_transaction(id))?;
         transaction.bytes += frame.bytes() + 2 * size_of::<Step>();
         transaction.charge.set(transaction.bytes);
-        self.client.check_transaction_size(transaction.bytes)?;
+        if frame.command == "SEND" {
+            (self.client).add_to_transaction(&mut transaction.size, frame.content_bytes())?;
+        }
+        self.client.check_open_transactions(transaction.bytes)?;
         (self.client).hold_transaction(&mut transaction.held, transaction.bytes)?;
         Ok(Some(transaction))
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_config::Limit;
 use leveret_host::machine::anonymous_bytes;
+use leveret_queue::memory::Area;
 use leveret_stats::JournalSpace;
 use leveret_storage::maintain_reserve;
 
@@ -59,13 +60,15 @@ impl ResourceMonitor {
         self.check_disk();
     }
 
-    /// Raises or clears the memory alarm according to current use.
+    /// Raises or clears the memory alarm according to current use. Open transactions do not count.
+    /// They have a limit of their own, and an alarm would block the commits that free them.
     pub(crate) fn check_memory(&self) {
-        let mut used = anonymous_bytes();
+        let measure = || anonymous_bytes().saturating_sub(Area::Transactions.bytes() as u64);
+        let mut used = measure();
         if used > self.limits().memory_bytes() {
             // Memory that is free already must not raise the alarm, or keep it raised.
             allocator::release_all();
-            used = anonymous_bytes();
+            used = measure();
         }
         self.base
             .blocker

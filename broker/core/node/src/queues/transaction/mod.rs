@@ -18,7 +18,9 @@ use leveret_bytes::ClusterFeature;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::memory::Area;
-use leveret_queue::{EntryBuilder, NewMessage, QueueId, Settle, SettleRange, UnackedRange};
+use leveret_queue::{
+    EntryBuilder, Message, NewMessage, QueueId, Settle, SettleRange, UnackedRange,
+};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
@@ -53,6 +55,14 @@ struct Target {
     /// The size of the bodies that it gets.
     bytes: usize,
     may_refuse_duplicates: bool,
+}
+
+/// The location of a message in a [`Transaction`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MessageAt {
+    /// The local group whose entry has the message, or `None` for the entry of replicated queues.
+    group: Option<GroupId>,
+    offset: usize,
 }
 
 /// Publishes and settles to be committed together.
@@ -101,6 +111,27 @@ impl Transaction {
                 checks.is_some_and(|checks| checks.may_refuse(queue.id.0));
         }
         enqueue_together(self.entry.get_or_insert_default(), queues, checks, message)
+    }
+
+    /// The location that the next message gets, if it is routed to `queues`.
+    pub(crate) fn next_location(&mut self, queues: &[Arc<QueueInfo>]) -> MessageAt {
+        let mut groups = queues.iter().map(|queue| queue.group);
+        let group = groups.find(|group| *group < MIRRORED_DURABLE);
+        let entry = match group {
+            Some(group) => self.entry_for(group, &[]),
+            None => self.entry.get_or_insert_default(),
+        };
+        let offset = entry.next_offset();
+        MessageAt { group, offset }
+    }
+
+    /// A copy of a published message.
+    pub(crate) fn copy_message(&self, at: MessageAt) -> Option<Message> {
+        let entry = match at.group {
+            Some(group) => &self.parts.get(&group)?.entry,
+            None => &self.entry,
+        };
+        entry.as_ref()?.copy_message(at.offset)
     }
 
     /// Adds the settlement of a range of deliveries.
@@ -155,20 +186,10 @@ impl Queues {
         }
     }
 
-    /// Checks that the node's open transactions fit into memory, after one has grown to `bytes`.
-    ///
-    /// They cannot move to disk, and a memory alarm would block the commits that free them. Large
-    /// ones are refused first, so that they cannot keep out the small ones.
-    ///
-    /// # Errors
-    /// Returns the limit in bytes that they exceed.
-    #[inline]
-    pub(crate) fn check_open_transactions(&self, bytes: usize) -> Result<(), u64> {
-        let (open, limit) = self.open_transactions(bytes);
-        if open <= limit { Ok(()) } else { Err(limit) }
-    }
-
     /// The size of the node's open transactions, and its limit for one that has grown to `bytes`.
+    ///
+    /// They cannot move to disk and raise no memory alarm, so this is their only bound. Large ones
+    /// are refused first, so that they cannot keep out the small ones.
     #[inline]
     pub(crate) fn open_transactions(&self, bytes: usize) -> (u64, u64) {
         /// The limit under a very low watermark.

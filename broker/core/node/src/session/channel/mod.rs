@@ -38,6 +38,7 @@ pub use publish::Publish;
 pub(super) use publish::stored_key;
 pub use reply_to::PSEUDO_QUEUE;
 pub use settle::Modified;
+pub use tx::TransactionSize;
 
 /// The size of a copy that takes about as long as settling one delivery.
 const DELIVERY_BYTES: usize = 128;

@@ -9,32 +9,60 @@ use leveret_amqp10_codec::without_hidden_keys;
 use leveret_protocol::ReplyCode;
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::transaction::Failure;
-use leveret_queue::{Message, NewMessage, Settle, Tags};
+use leveret_queue::{EntryBuilder, Message, NewMessage, Settle, Tags};
 use leveret_storage::Location;
-use leveret_topology::QueueInfo;
+use leveret_topology::{QueueId, QueueInfo};
 
 use super::deadlines::Holder;
 use super::settle::{Settlement, Unacked, count_ack, unknown_tag};
 use super::{SessionChannel, tap};
 use crate::clients::pending_reply::{Answer, Question};
-use crate::queues::Queues;
+use crate::queues::transaction::MessageAt;
 use crate::session::access::UsedKeys;
 use crate::session::{ClientSession, Encoder, Fault, Held};
 use crate::{Committed, DuplicateChecks, Route, Transaction};
 
-/// Bytes charged per message for names and headers, on top of its body and properties.
-const MESSAGE_OVERHEAD: usize = 640;
-/// Bytes charged per [`PublishRun`].
-const RUN_BYTES: usize = 128;
+/// The most bytes that an entry adds to a message's names, properties and body.
+const STORED_OVERHEAD_BYTES: usize = 40;
+/// The bytes that each queue of a message adds to a transaction's size.
+const QUEUE_BYTES: usize = 16;
+/// The memory that a message outside the transaction's entries takes beyond its content.
+const COPY_OVERHEAD_BYTES: usize = 512;
 
 /// A mandatory message. The commit returns it unless one of its queues still exists.
 #[derive(Debug)]
 struct Mandatory {
-    queues: Vec<leveret_topology::QueueId>,
-    exchange: Vec<u8>,
-    routing_key: Vec<u8>,
-    properties: Vec<u8>,
-    body: Vec<u8>,
+    queues: Box<[QueueId]>,
+    content: Content,
+}
+
+/// The content of a mandatory message. It is copied only if it must be returned.
+#[derive(Debug)]
+enum Content {
+    Stored(MessageAt),
+    Copied(Message),
+}
+
+/// The messages of a transaction, as its limit counts them.
+#[derive(Debug, Default)]
+pub struct TransactionSize {
+    messages: u64,
+    bytes: usize,
+}
+
+impl TransactionSize {
+    fn add(&mut self, bytes: usize, bytes_max: usize) -> Result<(), Fault> {
+        self.messages += 1;
+        self.bytes += bytes + STORED_OVERHEAD_BYTES;
+        let TransactionSize { messages, bytes } = *self;
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        Err(Fault::precondition(format!(
+            "transaction is larger than {bytes_max} bytes: its {messages} messages take {bytes} \
+             bytes with their properties and routing; commit more often"
+        )))
+    }
 }
 
 /// The uncommitted work of a transaction.
@@ -45,12 +73,12 @@ pub struct Tx {
     returns: Vec<Mandatory>,
     /// The direct replies, each with its token.
     replies: Vec<(Box<str>, Message)>,
-    bytes: usize,
+    size: TransactionSize,
     published: u64,
     /// Unroutable publishes that are not mandatory.
     dropped: u64,
-    /// The memory of `returns` and `replies`.
-    unrouted_bytes: usize,
+    /// The memory of `returns`, `replies`, `keys` and `runs`.
+    other_bytes: usize,
     charge: Option<Charge>,
     /// The same bytes as `charge`, counted for the virtual host.
     held: Held,
@@ -81,19 +109,24 @@ impl Tx {
             {
                 last.count += 1;
             }
-            _ => self.runs.push(PublishRun {
-                exchange: exchange.into(),
-                route: Arc::clone(route),
-                mandatory,
-                count: 1,
-            }),
+            _ => {
+                // The run may be the only owner of its route.
+                self.other_bytes +=
+                    size_of::<PublishRun>() + exchange.len() + size_of_val(&**route);
+                self.runs.push(PublishRun {
+                    exchange: exchange.into(),
+                    route: Arc::clone(route),
+                    mandatory,
+                    count: 1,
+                });
+            }
         }
     }
 
     /// Records a routing key, whose permission the commit checks again.
     #[inline]
     pub fn note_key(&mut self, client: &ClientSession, exchange: &[u8], key: &[u8]) {
-        self.bytes += self.keys.add(client.routes.version(), exchange, key);
+        self.other_bytes += self.keys.add(client.routes.version(), exchange, key);
     }
 
     /// Adds a publish.
@@ -108,15 +141,14 @@ impl Tx {
         mandatory: bool,
         bytes_max: usize,
     ) -> Result<(), Fault> {
-        let body: usize = message.body.iter().map(|b| b.len()).sum();
+        let body: usize = message.body.iter().map(|part| part.len()).sum();
+        let names = message.exchange.len() + message.routing_key.len();
+        let content = names + message.properties.len() + body;
+        let routing = QUEUE_BYTES * queues.len() + checks.map_or(0, DuplicateChecks::bytes_max);
         self.published += 1;
-        self.bytes += body + message.properties.len() + 16 * queues.len() + MESSAGE_OVERHEAD;
-        self.bytes += checks.map_or(0, DuplicateChecks::bytes_max);
-        if self.bytes > bytes_max {
-            return Err(too_large(bytes_max));
-        }
+        self.size.add(content + routing, bytes_max)?;
         if mandatory {
-            self.add_mandatory(queues, message);
+            self.add_mandatory(queues, message, content);
         }
         if queues.is_empty() {
             self.dropped += u64::from(!mandatory);
@@ -137,38 +169,53 @@ impl Tx {
         token: &str,
         reply: Message,
     ) -> Result<(), Fault> {
-        let (_, _, properties, body) = reply.content();
-        let bytes = body.len() + properties.len() + MESSAGE_OVERHEAD;
-        self.bytes += bytes;
-        self.unrouted_bytes += bytes;
+        let (exchange, routing_key, properties, body) = reply.content();
+        let content = exchange.len() + routing_key.len() + properties.len() + body.len();
+        self.size
+            .add(content, client.parts.queues.transaction_bytes_max())?;
+        self.other_bytes += content + token.len() + COPY_OVERHEAD_BYTES;
         self.replies.push((token.into(), reply));
-        match client.parts.queues.transaction_bytes_max() {
-            max if self.bytes > max => Err(too_large(max)),
-            _ => self.account(client),
-        }
+        self.account(client)
     }
 
     /// Returns the latest mandatory message at the commit, even if its queues exist.
     pub(super) fn return_latest(&mut self) {
         if let Some(latest) = self.returns.last_mut() {
-            latest.queues.clear();
+            latest.queues = Box::default();
         }
     }
 
-    fn add_mandatory(&mut self, queues: &[Arc<QueueInfo>], message: &NewMessage<'_>) {
-        // A routed message is charged in its entry, which also bounds this copy.
-        if queues.is_empty() {
-            let body: usize = message.body.iter().map(|part| part.len()).sum();
-            self.unrouted_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
+    /// Records a mandatory message of `bytes`, before it enters the transaction.
+    fn add_mandatory(&mut self, queues: &[Arc<QueueInfo>], message: &NewMessage<'_>, bytes: usize) {
+        let content = if queues.is_empty() {
+            self.other_bytes += bytes + COPY_OVERHEAD_BYTES;
+            EntryBuilder::single(message).map(Content::Copied)
+        } else {
+            Some(Content::Stored(self.transaction.next_location(queues)))
+        };
+        let queues = Box::from_iter(queues.iter().map(|queue| queue.id));
+        self.other_bytes += size_of::<Mandatory>() + size_of_val(&*queues);
+        self.returns
+            .extend(content.map(|content| Mandatory { queues, content }));
+    }
+
+    /// Keeps the mandatory messages whose queues are all missing, and copies them.
+    fn choose_returns(&mut self, client: &ClientSession) {
+        if self.returns.is_empty() {
+            return;
         }
-        self.returns.push(Mandatory {
-            queues: queues.iter().map(|queue| queue.id).collect(),
-            exchange: message.exchange.to_vec(),
-            routing_key: message.routing_key.to_vec(),
-            properties: without_hidden_keys(message.properties)
-                .unwrap_or_else(|| message.properties.to_vec()),
-            body: message.body.concat(),
-        });
+        let topology = client.base.topology();
+        let exists = |id: &QueueId| topology.queue_by_id(*id).is_some();
+        self.returns
+            .retain(|message| !message.queues.iter().any(exists));
+        drop(topology);
+        for message in &mut self.returns {
+            if let Content::Stored(at) = message.content
+                && let Some(copy) = self.transaction.copy_message(at)
+            {
+                message.content = Content::Copied(copy);
+            }
+        }
     }
 
     /// Counts the transaction's messages among those of all open transactions.
@@ -183,13 +230,12 @@ impl Tx {
                 "transaction has reached the maximum of {max} uncommitted publishes"
             )));
         }
-        let runs = self.runs.len() * RUN_BYTES;
-        let bytes = self.transaction.bytes() as usize + self.unrouted_bytes + runs;
+        let bytes = self.transaction.bytes() as usize + self.other_bytes;
         let charge = self
             .charge
             .get_or_insert_with(|| Charge::new(Area::Transactions, 0));
         charge.set(bytes);
-        check_open(&client.parts.queues, bytes)?;
+        client.check_open_transactions(bytes)?;
         client.hold_transaction(&mut self.held, bytes)
     }
 
@@ -258,26 +304,33 @@ fn fault_of(failure: Failure) -> Fault {
     }
 }
 
-fn too_large(bytes_max: usize) -> Fault {
-    Fault::precondition(format!("transaction is larger than {bytes_max} bytes"))
-}
-
-fn check_open(queues: &Queues, bytes: usize) -> Result<(), Fault> {
-    queues.check_open_transactions(bytes).map_err(|limit| {
-        Fault::precondition(format!(
-            "the open transactions of this node are larger than {limit} bytes together; commit \
-             more often, or raise the memory watermark"
-        ))
-    })
-}
-
 impl ClientSession {
-    /// Checks a transaction that the protocol collects itself, and charges to [`Area::Transactions`].
-    pub fn check_transaction_size(&self, bytes: usize) -> Result<(), Fault> {
-        match self.parts.queues.transaction_bytes_max() {
-            max if bytes > max => Err(too_large(max)),
-            _ => check_open(&self.parts.queues, bytes),
+    /// Adds a message of `bytes` to a transaction that the protocol collects itself.
+    ///
+    /// # Errors
+    /// The transaction is too large.
+    pub fn add_to_transaction(
+        &self,
+        size: &mut TransactionSize,
+        bytes: usize,
+    ) -> Result<(), Fault> {
+        size.add(bytes, self.parts.queues.transaction_bytes_max())
+    }
+
+    /// Checks the node's open transactions, after one has charged `bytes` to [`Area::Transactions`].
+    ///
+    /// # Errors
+    /// Together they exceed the node's limit.
+    pub fn check_open_transactions(&self, bytes: usize) -> Result<(), Fault> {
+        let (open, limit) = self.parts.queues.open_transactions(bytes);
+        if open <= limit {
+            return Ok(());
         }
+        Err(Fault::precondition(format!(
+            "the open transactions of this node are larger than {limit} bytes together, and this \
+             one takes {bytes} of their {open} bytes; commit more often, or raise the memory \
+             watermark"
+        )))
     }
 }
 
@@ -327,10 +380,7 @@ impl SessionChannel {
         };
         if !client.asked.was_asked(Question::Commit) {
             client.check_again(&tx.keys)?;
-            let exists =
-                |id: &leveret_topology::QueueId| client.base.topology().queue_by_id(*id).is_some();
-            tx.returns
-                .retain(|message| !message.queues.iter().any(exists));
+            tx.choose_returns(client);
         }
         let now_ms = client.now_ms;
         let committed = client.ask(Question::Commit, |parts, reply| {
@@ -354,14 +404,12 @@ impl SessionChannel {
         let mut tx = self.take_tx()?;
         client.counts.messages_unroutable_returned += tx.returns.len() as u64;
         for message in &tx.returns {
-            let Mandatory {
-                exchange,
-                routing_key,
-                properties,
-                body,
-                ..
-            } = message;
-            client.return_message(self.number, (exchange, routing_key, properties, body), out);
+            if let Content::Copied(message) = &message.content {
+                let (exchange, routing_key, properties, body) = message.content();
+                let visible = without_hidden_keys(properties);
+                let properties = visible.as_deref().unwrap_or(properties);
+                client.return_message(self.number, (exchange, routing_key, properties, body), out);
+            }
         }
         if let Some(failure) = committed.failure {
             // The end of the channel requeues the deliveries.
