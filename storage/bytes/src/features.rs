@@ -159,7 +159,7 @@ features! {
         ForwardingDeletes = 11,
         /// The message tools select stuck messages by their cause, also in all queues at once.
         StuckTools = 11,
-        /// A queue's deletion with `if-empty` counts the messages of committed transactions.
+        /// A conditional delete pauses the commits for its queue, and awaits the committed messages.
         OrderedCommits = 11,
         /// A restart keeps the delayed messages of a non-durable exchange, and their routes.
         DurableDelays = 11,

@@ -4,6 +4,7 @@ import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
 from harness import manual
@@ -11,7 +12,7 @@ from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows
 from harness.management import Api
 from harness.paths import ROOT
 from harness.servers import free_port
-from pika.exceptions import AMQPConnectionError
+from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker
 from wire import Refused
 
 from test_backup import saved
@@ -75,15 +76,101 @@ def test_dropped_duplicate_fails_no_commit_and_a_transaction_cannot_overfill_a_q
     assert [channel_of(node).bodies(queue) for queue in ("once", "short")] == [[b"first"], [b"first", b"second"]]
 
 
-def test_worker_of_the_manual_has_one_result_for_each_job_across_a_kill(node):  # noqa: F811
+@pytest.mark.parametrize("condition", ["if_empty", "if_unused"])
+def test_conditional_delete_counts_the_message_of_a_commit_or_fails_that_commit(cluster_of, condition):
+    nodes = cluster_of({"cluster.queue_groups": 2}).nodes
+    channel, cleaning = channel_of(nodes[0]), channel_of(nodes[2]).wire
+    channel.declare("jobs", durable=True)
+    for number in range(12):
+        queue, worker, cleaner = f"result{number}", channel.wire.channel(), cleaning.channel()
+        channel.declare(queue, durable=True)
+        channel.put("jobs", b"job")
+        worker.call("tx.select")
+        worker.ack(worker.get("jobs", no_ack=False).delivery_tag)
+        worker.publish("", queue, b"result")
+        worker.qos(0)
+        cleaner.send("queue.delete", queue=queue, **{condition: True})
+        if number % 3 == 2:
+            # A round trip gives the delete a head start.
+            channel.declare("jobs", passive=True)
+        worker.send("tx.commit")
+        try:
+            results = cleaner.expect("queue.delete-ok").message_count
+        except Refused as refusal:
+            assert "not empty" in str(refusal)
+            results = len(channel.bodies(queue))
+        if results:
+            worker.expect("tx.commit-ok")
+        else:
+            with pytest.raises(Refused, match="partial tx completion"):
+                worker.expect("tx.commit-ok")
+        assert results + len(channel.bodies("jobs")) == 1
+
+
+def test_size_of_a_transaction_is_that_of_its_stored_messages(cluster_of):
+    channel = channel_of(cluster_of({"cluster.queue_groups": 1}).nodes[0])
+    channel.declare("q")
+    worker = channel.wire.channel()
+    worker.call("tx.select")
+    for _ in range(80_000):
+        worker.publish("", "q", bytes(20))
+    worker.call("tx.commit")
+    assert channel.declare("q", passive=True).message_count == 80_000
+    for _ in range(48):
+        worker.publish("", "q", bytes(1 << 20))
+    # Each message has a routing key of one byte, two bytes of property flags, and one queue.
+    size = 48 * ((1 << 20) + 1 + 2 + 40 + 16)
+    with pytest.raises(Refused, match=f"larger than {48 << 20} bytes: its 48 messages take {size} bytes"):
+        worker.call("tx.commit")
+
+
+def test_commit_returns_the_mandatory_messages_whose_queues_are_gone(node):  # noqa: F811
+    worker = channel_of(node).wire.channel()
+    queues = ["kept", "gone", "also gone"]
+    for queue in queues:
+        worker.declare(queue)
+    worker.call("tx.select")
+    worker.publish("", "gone", b"to two", mandatory=True, headers={"BCC": ["also gone"]})
+    worker.publish("", "gone", b"stays", mandatory=True, headers={"BCC": ["kept"]})
+    for key in ("kept", "missing", "gone"):
+        worker.publish("", key, key.encode(), mandatory=True, message_id=key)
+    for queue in queues[1:]:
+        worker.delete(queue)
+    worker.send("tx.commit")
+    returned = [worker.expect("basic.return") for _ in range(3)]
+    worker.expect("tx.commit-ok")
+    assert [(message.routing_key, message.body) for message in returned] == [("gone", b"to two"), ("missing", b"missing"), ("gone", b"gone")]
+    assert [message.properties.get("message_id") for message in returned] == [None, "missing", "gone"]
+    assert b"also gone" not in returned[0].raw_properties
+    assert worker.bodies("kept") == [b"stays", b"kept"]
+
+
+def manuals_worker():
     recipe = {}
     exec(*manual.code_blocks(ROOT / "docs/concepts/guarantees.md", "python"), recipe)
+    return recipe["work"]
+
+
+def test_worker_of_the_manual_loses_no_job_while_its_result_queue_is_missing(launch):
+    with ThreadPoolExecutor() as pool, launch("node").start() as server:
+        channel = channel_of(server)
+        channel.declare("jobs", durable=True)
+        channel.put("jobs", b"first")
+        worker = pool.submit(manuals_worker(), connect(server).channel())
+        until(lambda: {"name": "results", "messages": 1} in rows(server, "list_queues", "name", "messages"), "the first job has its result")
+        channel.delete("results")
+        channel.put("jobs", b"second")
+        assert isinstance(worker.exception(timeout=30), ChannelClosedByBroker)
+        assert channel.bodies("jobs") == [b"second"]
+
+
+def test_worker_of_the_manual_has_one_result_for_each_job_across_a_kill(node):  # noqa: F811
     for queue in ("jobs", "results"):
         channel_of(node).declare(queue, durable=True)
     send(channel_of(node), "", "jobs", range(200))
     with ThreadPoolExecutor() as pool:
         for least in (20, 200):
-            worker = pool.submit(recipe["work"], connect(node).channel())
+            worker = pool.submit(manuals_worker(), connect(node).channel())
             until(lambda least=least: channel_of(node).declare("results", passive=True).message_count >= least, "the worker has results")
             node.kill()
             assert isinstance(worker.exception(), AMQPConnectionError)
@@ -210,6 +297,9 @@ def test_group_without_a_majority_delays_only_its_own_part(four, ending):
     other.basic_ack(other.basic_get("log")[0].delivery_tag)
     other.basic_publish("", "fees", b"passes", PERSISTENT)
     other.tx_commit()
+    # Neither the missing group nor the part that waits for it delays the delete of an empty queue.
+    other.queue_delete("log", if_empty=True)
+    other.queue_declare("log", durable=True)
 
     def waiting():
         return [finding for finding in with_effects(api.get("/doctor").json["findings"]) if finding["kind"] == "transactions_waiting"]
@@ -231,6 +321,38 @@ def test_group_without_a_majority_delays_only_its_own_part(four, ending):
         four.start()
     until(lambda: not waiting(), "no part waits")
     ctl(first, "check_message_accounts")
+
+
+def anonymous_bytes(member):
+    lines = Path(f"/proc/{member.process.pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) << 10 for line in lines if line.startswith("RssAnon"))
+
+
+@pytest.mark.parametrize("queues", [["lonely"], ["lonely", "healthy"], ["full", "healthy"]], ids=["commit", "outbox", "prepare"])
+def test_commits_of_clients_that_have_gone_keep_no_memory(cluster_of, queues):
+    own, _, holder = cluster_of({"cluster.queue_groups": 1, "memory_monitor_interval": 100}).nodes
+    ctl(own, "set_policy", "alone", "^(lonely|full)$", json.dumps({"ha-mode": "nodes", "ha-params": [name_of(holder)]}))
+    channel = channel_of(own)
+    for queue in ("lonely", "healthy", "full"):
+        channel.declare(queue, durable=True, arguments=FULL if queue == "full" else {})
+    holder.stop()
+    limit = anonymous_bytes(own) + (32 << 20)
+    for _ in range(16):
+        worker = channel_of(own).wire.channel()
+        worker.call("tx.select")
+        for queue in queues:
+            worker.publish("", queue, bytes(4 << 20) if queue != "healthy" else b"part")
+        worker.qos(0)
+        worker.send("tx.commit")
+        worker.wire.sock.close()
+    until(lambda: len(rows(own, "list_connections", "name")) == 1, "the clients have gone")
+    # At its watermark, a node returns its free memory to the system.
+    ctl(own, "set_vm_memory_high_watermark", "absolute", str(limit))
+    until(lambda: anonymous_bytes(own) < limit, "the commits are dropped", describe=lambda: anonymous_bytes(own) - limit)
+    ctl(own, "set_vm_memory_high_watermark", "0.4")
+    holder.start()
+    channel = channel_of(own)
+    assert [channel.bodies(queue) for queue in queues] == [[] for _ in queues]
 
 
 def test_death_of_the_node_of_the_acks_delays_no_other_part(four):

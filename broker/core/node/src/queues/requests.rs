@@ -6,8 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::ClusterFeature;
 use leveret_topology::{DeleteQueue, QueueId, QueueInfo};
 
+use super::transaction::ConditionalDelete;
 use crate::Queues;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
 
@@ -57,14 +59,27 @@ impl Queues {
     /// Without a condition, `Counts` says that no dead letter is on its way, and the caller proposes
     /// the delete.
     pub(crate) fn delete_for(
-        &self,
+        self: &Arc<Self>,
         queue: &QueueInfo,
         if_empty: bool,
         if_unused: bool,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
         let session = self.session(queue.group)?;
-        session.delete(queue.id.0, if_empty, if_unused, reply);
+        let is_conditional = if_empty || if_unused;
+        if !is_conditional || !ClusterFeature::OrderedCommits.is_on(&self.base) {
+            session.delete(queue.id.0, if_empty, if_unused, reply);
+            return None;
+        }
+        let delete = ConditionalDelete {
+            queues: Arc::clone(self),
+            session: Arc::clone(session),
+            queue: queue.id.0,
+            if_empty,
+            if_unused,
+            reply: Arc::clone(reply),
+        };
+        leveret_host::spawn_on(self.cluster()?.rpc.runtime(), delete.run());
         None
     }
 
@@ -92,7 +107,7 @@ impl Queues {
 
     /// The blocking form of [`Self::delete_for`].
     pub(crate) fn delete_and_wait(
-        &self,
+        self: &Arc<Self>,
         queue: &QueueInfo,
         if_empty: bool,
         if_unused: bool,

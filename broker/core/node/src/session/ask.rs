@@ -44,6 +44,12 @@ impl ClientSession {
         self.asked.is_waiting() || self.spread.is_some()
     }
 
+    /// How long a transaction's commit has waited for its outcome, if one waits.
+    pub fn commit_wait_ms(&self) -> Option<u64> {
+        let waits = self.asked.is_waiting() && self.asked.was_asked(Question::Commit);
+        waits.then(|| self.base.now_ms().saturating_sub(self.waits.answer_ms))
+    }
+
     /// Asks the node a question whose answer may come later. `start` either returns the answer, or
     /// keeps the pending reply and completes it later. It is not called if an earlier run of the
     /// handler has asked the same question.

@@ -27,6 +27,15 @@ pub struct PendingItem {
     pub id: TransactionId,
     /// The work.
     pub item: Arc<OutboxItem>,
+    /// The targets that have not stored their messages yet.
+    pub targets: Vec<QueueId>,
+}
+
+/// The memory that an item takes until it is forwarded.
+fn weight(item: &OutboxItem) -> usize {
+    /// An allowance for its copies' headers, and for the task and the requests that wait for it.
+    const OVERHEAD_BYTES: usize = 2048;
+    item.entry.len() + OVERHEAD_BYTES
 }
 
 /// A hold whose outcome only its home can tell, because the client's node has gone.
@@ -69,8 +78,9 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    /// The size that the outbox would have with a further item.
+    pub fn bytes_with(&self, item: &OutboxItem) -> usize {
+        self.bytes + weight(item)
     }
 
     /// Adds the replica's new items, and returns whether there are any.
@@ -81,11 +91,15 @@ impl Outbox {
             return false;
         }
         for (position, id, item) in stored.items_after(self.listed) {
-            self.bytes += item.entry.len();
+            self.bytes += weight(item);
             self.waiters.entry(id).or_default();
-            let item = Arc::clone(item);
-            self.items
-                .insert(position.number, PendingItem { position, id, item });
+            let pending = PendingItem {
+                position,
+                id,
+                item: Arc::clone(item),
+                targets: item.targets(),
+            };
+            self.items.insert(position.number, pending);
         }
         self.listed = stored.latest().number;
         !self.items.is_empty()
@@ -103,6 +117,12 @@ impl Outbox {
             (pending.item.groups.iter()).any(|group| unavailable.contains(group))
         };
         latest <= self.listed && self.items.values().all(is_delayed)
+    }
+
+    /// Whether an item up to position `latest` may have a message that `queue` has not stored.
+    pub fn may_publish_to(&self, queue: QueueId, latest: u64) -> bool {
+        let mut items = self.items.values();
+        latest > self.listed || items.any(|pending| pending.targets.contains(&queue))
     }
 }
 
@@ -125,8 +145,7 @@ impl ReplicatedGroup {
         let outbox = &mut leading.transactions.outbox;
         let known = self.metadata.load(Ordering::SeqCst);
         for (number, pending) in outbox.items.range(outbox.taken + 1..) {
-            let targets = pending.item.targets();
-            if (targets.iter().chain(&pending.item.holds)).any(|queue| *queue > known) {
+            if (pending.targets.iter().chain(&pending.item.holds)).any(|queue| *queue > known) {
                 work.awaits_metadata = true;
                 break;
             }
@@ -148,6 +167,16 @@ impl ReplicatedGroup {
         work
     }
 
+    /// Records that the ascending `queues` have stored their messages of an item.
+    pub fn part_forwarded(&self, position: OutboxPosition, queues: &[QueueId]) {
+        if let Some(leading) = self.state.lock().leading.as_deref_mut()
+            && let Some(pending) = leading.transactions.outbox.items.get_mut(&position.number)
+            && pending.position == position
+        {
+            (pending.targets).retain(|queue| queues.binary_search(queue).is_err());
+        }
+    }
+
     /// Removes an item that all its groups have committed, and answers the requests for it.
     pub fn item_forwarded(&self, position: OutboxPosition, now_ms: u64) {
         let mut guard = self.state.lock();
@@ -161,7 +190,7 @@ impl ReplicatedGroup {
         if (outbox.items.get(&number)).is_some_and(|pending| pending.position == position)
             && let Some(pending) = outbox.items.remove(&number)
         {
-            outbox.bytes -= pending.item.entry.len();
+            outbox.bytes -= weight(&pending.item);
             for Inquiry {
                 session, request, ..
             } in outbox.waiters.remove(&pending.id).unwrap_or_default()

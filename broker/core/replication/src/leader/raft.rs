@@ -236,7 +236,7 @@ impl ReplicatedGroup {
             pending_deletes.insert(id, PendingDelete::inherited());
         }
         machine.restore_holds(&state.replica, now_ms, &*self.store, &mut effects);
-        let mut transactions = LeaderTransactions::new(&state.replica, now_ms);
+        let mut transactions = LeaderTransactions::new(&state.replica, metadata, now_ms);
         if transactions.outbox.follow(&state.replica) {
             leveret_host::reached("a new leader forwards the parts of a transaction");
             self.host.transactions_changed(self.id);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leveret_queue::transaction::{
     Failure, Fences, OutboxItem, OutboxPosition, Record, TransactionId,
@@ -16,11 +17,12 @@ use super::outbox::Outbox;
 use super::state::LeaderState;
 use crate::protocol::{FromLeader, SessionId, Settlement, StepAction, TransactionStep};
 
-/// How long a backup's pause lasts unless the backup renews or ends it, in milliseconds.
+/// How long a pause lasts unless it is renewed or ended, in milliseconds.
 pub const PAUSE_MS: u64 = 10_000;
-/// The size of an outbox from which a commit waits if one of its groups lacks a majority.
-const DELAYED_BYTES_MAX: usize = 64 << 20;
-/// The size from which every commit for other groups waits. A snapshot has the whole outbox.
+/// The size up to which an outbox takes items for a group without a majority. Every replica keeps
+/// them in memory, even after their clients have gone.
+const DELAYED_BYTES_MAX: usize = 1 << 20;
+/// The size up to which it takes any other item. A snapshot has the whole outbox.
 const OUTBOX_BYTES_MAX: usize = 512 << 20;
 
 /// A session's request for the outcome of a step.
@@ -32,12 +34,23 @@ pub(super) struct Inquiry {
     pub id: TransactionId,
 }
 
+/// A pause of commits.
+struct Pause {
+    end_ms: u64,
+    /// The queue of a conditional delete. A backup has none, and pauses all commits.
+    queue: Option<QueueId>,
+    /// The number of the latest item that was admitted before the pause.
+    latest: u64,
+}
+
 /// One era's state. It includes the steps that are admitted and not applied yet.
 pub(super) struct LeaderTransactions {
     latest: OutboxPosition,
     fences: Fences,
-    /// The end of each pause.
-    pauses: BTreeMap<TransactionId, u64>,
+    pauses: BTreeMap<TransactionId, Pause>,
+    /// The metadata's index when the era began, or when the latest pause ended. A commit that was
+    /// planned by older metadata may publish to a queue that has been deleted as empty since.
+    planned_min: u64,
     /// The number of each session's latest step, until it is applied.
     unapplied: BTreeMap<SessionId, u64>,
     /// The requests whose batches are not applied yet.
@@ -46,12 +59,21 @@ pub(super) struct LeaderTransactions {
 }
 
 impl LeaderTransactions {
-    pub fn new(replica: &Replica, now_ms: u64) -> LeaderTransactions {
+    pub fn new(replica: &Replica, metadata: u64, now_ms: u64) -> LeaderTransactions {
         let stored = replica.transactions();
+        let pauses = stored.pauses().map(|(id, queue)| {
+            let pause = Pause {
+                end_ms: now_ms + PAUSE_MS,
+                queue,
+                latest: stored.latest().number,
+            };
+            (id, pause)
+        });
         LeaderTransactions {
             latest: stored.latest(),
             fences: stored.fences().clone(),
-            pauses: stored.pauses().map(|id| (id, now_ms + PAUSE_MS)).collect(),
+            pauses: pauses.collect(),
+            planned_min: metadata,
             unapplied: BTreeMap::new(),
             inquiries: Vec::new(),
             outbox: Outbox::default(),
@@ -73,23 +95,61 @@ impl LeaderTransactions {
         self.latest
     }
 
-    /// Whether a commit must wait. Pauses that have run out end here.
-    fn is_busy(
+    /// Begins or renews a pause. Returns the number of the latest item from before its beginning.
+    fn pause(
         &mut self,
-        outgoing: Option<&OutboxItem>,
-        is_delayed: bool,
+        id: TransactionId,
+        queue: Option<QueueId>,
         now_ms: u64,
         records: &mut Vec<u8>,
-    ) -> bool {
-        for (id, _) in self.pauses.extract_if(.., |_, end_ms| *end_ms <= now_ms) {
+    ) -> u64 {
+        Record::Paused(id, queue).encode(records);
+        let pause = self.pauses.entry(id).or_insert(Pause {
+            end_ms: 0,
+            queue,
+            latest: self.latest.number,
+        });
+        pause.end_ms = now_ms + PAUSE_MS;
+        pause.latest
+    }
+
+    /// Ends the pauses that `ends` accepts. `metadata` is the index of this node's metadata.
+    fn resume(
+        &mut self,
+        ends: impl Fn(TransactionId, &Pause) -> bool,
+        metadata: u64,
+        records: &mut Vec<u8>,
+    ) {
+        for (id, _) in self.pauses.extract_if(.., |id, pause| ends(*id, pause)) {
             Record::Resumed(id).encode(records);
+            self.planned_min = metadata;
         }
+    }
+
+    /// Whether a commit must be planned again later.
+    fn is_busy(
+        &self,
+        outgoing: Option<&OutboxItem>,
+        is_delayed: bool,
+        planned_at: Option<u64>,
+    ) -> bool {
+        if !self.pauses.is_empty() {
+            let targets = outgoing.map_or(Vec::new(), OutboxItem::targets);
+            let applies = |pause: &Pause| pause.queue.is_none_or(|queue| targets.contains(&queue));
+            if self.pauses.values().any(applies) {
+                return true;
+            }
+        }
+        let Some(item) = outgoing else {
+            return false;
+        };
         let bytes_max = if is_delayed {
             DELAYED_BYTES_MAX
         } else {
             OUTBOX_BYTES_MAX
         };
-        !self.pauses.is_empty() || outgoing.is_some() && self.outbox.bytes() >= bytes_max
+        let is_outdated = planned_at.is_some_and(|index| index < self.planned_min);
+        is_outdated || self.outbox.bytes_with(item) > bytes_max
     }
 }
 
@@ -141,6 +201,8 @@ impl ReplicatedGroup {
     ) -> Result<(), Failure> {
         let id = step.id;
         let transactions = &mut leading.transactions;
+        let metadata = self.metadata.load(Ordering::SeqCst);
+        transactions.resume(|_, pause| pause.end_ms <= now_ms, metadata, records);
         match step.action {
             StepAction::Prepare { home, .. } => {
                 let held = self.prepare(leading, session, (id, home), entry, settles, now_ms)?;
@@ -149,6 +211,7 @@ impl ReplicatedGroup {
             StepAction::Commit {
                 outgoing,
                 is_delayed,
+                planned_at,
                 ..
             } => {
                 let has_holds = outgoing.as_ref().is_some_and(|item| !item.holds.is_empty());
@@ -156,7 +219,7 @@ impl ReplicatedGroup {
                     leveret_host::reached("a fenced transaction fails");
                     return Err(Failure::Fenced);
                 }
-                if transactions.is_busy(outgoing.as_ref(), is_delayed, now_ms, records) {
+                if transactions.is_busy(outgoing.as_ref(), is_delayed, planned_at) {
                     return Err(Failure::Busy);
                 }
                 // Acks show nothing before their entry commits, so they need no hold. A reject
@@ -193,17 +256,19 @@ impl ReplicatedGroup {
                 Record::Fenced(id).encode(records);
             }
             StepAction::Pause { unavailable } => {
-                transactions.pauses.insert(id, now_ms + PAUSE_MS);
-                Record::Paused(id).encode(records);
+                transactions.pause(id, None, now_ms, records);
                 let latest = transactions.latest.number;
                 if !transactions.outbox.is_drained(latest, &unavailable) {
                     return Err(Failure::Busy);
                 }
             }
-            StepAction::Resume => {
-                transactions.pauses.remove(&id);
-                Record::Resumed(id).encode(records);
+            StepAction::PauseQueue { queue } => {
+                let latest = transactions.pause(id, Some(queue), now_ms, records);
+                if transactions.outbox.may_publish_to(queue, latest) {
+                    return Err(Failure::Busy);
+                }
             }
+            StepAction::Resume => transactions.resume(|other, _| other == id, metadata, records),
         }
         Ok(())
     }

@@ -356,11 +356,13 @@ fn transaction_messages_decode_as_they_were_encoded() {
             entry,
             outgoing: Some(item),
             is_delayed: true,
+            planned_at: None,
         },
         StepAction::Commit {
             entry: Bytes::new(),
             outgoing: None,
             is_delayed: false,
+            planned_at: None,
         },
         StepAction::Decide {
             queue: 9,
@@ -371,6 +373,13 @@ fn transaction_messages_decode_as_they_were_encoded() {
             unavailable: vec![288],
         },
         StepAction::Resume,
+        StepAction::Commit {
+            entry: Bytes::new(),
+            outgoing: None,
+            is_delayed: false,
+            planned_at: Some(7),
+        },
+        StepAction::PauseQueue { queue: 9 },
     ];
     let batches = actions.map(|action| ToLeader::Batch {
         number: 5,

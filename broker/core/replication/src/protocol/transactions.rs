@@ -37,6 +37,8 @@ pub enum StepAction {
         outgoing: Option<OutboxItem>,
         /// One of those groups lacks a majority.
         is_delayed: bool,
+        /// The index of the metadata by which the commit was planned. Needs cluster version 11.
+        planned_at: Option<u64>,
     },
     /// Ends a hold. This step follows its queue to another group, and cannot fail.
     Decide {
@@ -53,7 +55,13 @@ pub enum StepAction {
         /// The groups without a majority. The items for them may stay.
         unavailable: Vec<GroupId>,
     },
-    /// Ends that pause.
+    /// Pauses the commits that would put a publish for one queue into the group's outbox. It fails
+    /// as busy while the outbox has such a publish. Needs cluster version 11.
+    PauseQueue {
+        /// The queue, which a client wants to delete with a condition.
+        queue: QueueId,
+    },
+    /// Ends a pause.
     Resume,
 }
 
@@ -88,9 +96,14 @@ impl Writer<'_> {
             StepAction::Commit {
                 outgoing,
                 is_delayed,
+                planned_at,
                 ..
             } => {
-                self.u8(2).u8((*is_delayed).into());
+                match planned_at {
+                    Some(index) => self.u8(7).u64(*index),
+                    None => self.u8(2),
+                };
+                self.u8((*is_delayed).into());
                 self.u8(outgoing.is_some().into());
                 if let Some(item) = outgoing {
                     item.encode(self.0);
@@ -106,6 +119,7 @@ impl Writer<'_> {
                 unavailable.iter().for_each(|group| _ = self.u32(*group));
             }
             StepAction::Resume => _ = self.u8(6),
+            StepAction::PauseQueue { queue } => _ = self.u8(8).u64(*queue),
         }
     }
 }
@@ -120,7 +134,8 @@ impl Reader<'_> {
                 home: self.u32()?,
                 entry: self.tail()?,
             },
-            2 => StepAction::Commit {
+            tag @ (2 | 7) => StepAction::Commit {
+                planned_at: (tag == 7).then(|| self.u64()).transpose()?,
                 is_delayed: self.flag()?,
                 outgoing: self.flag()?.then(|| OutboxItem::decode(self)).transpose()?,
                 entry: self.tail()?,
@@ -134,6 +149,7 @@ impl Reader<'_> {
                 unavailable: self.many(4, |reader| Ok(reader.u32()?))?,
             },
             6 => StepAction::Resume,
+            8 => StepAction::PauseQueue { queue: self.u64()? },
             _ => return Err(Malformed(self.offset() - 1)),
         };
         Ok(TransactionStep {

@@ -101,6 +101,22 @@ impl Session {
         self.pump(inner);
     }
 
+    /// Empties the step that `reply` waits for, so that the session neither keeps nor resends it.
+    /// A leader that has the original may still commit it. A later outcome does not say which of
+    /// the two was committed.
+    pub fn abandon_step(&self, reply: &Arc<impl Reply>) {
+        let inner = &mut *self.inner.lock();
+        let mut requests = inner.requests.values();
+        let own = requests.find(|pending| std::ptr::addr_eq(&*pending.reply, &**reply));
+        if let Some(&ToLeader::Outcome { batch, .. }) = own.map(|pending| &pending.msg)
+            && let Some(batch) = inner.uncommitted.iter_mut().find(|own| own.number == batch)
+        {
+            leveret_host::reached("a step of a client that has gone is dropped");
+            batch.content = BatchContent::Empty;
+            batch.settles.clear();
+        }
+    }
+
     /// Ends a queue's hold. Returns the group and the number that [`Session::committed`] must reach,
     /// at which `notify` is notified.
     pub fn decide(

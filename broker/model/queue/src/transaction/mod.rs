@@ -6,7 +6,7 @@
 
 mod record;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -46,7 +46,7 @@ pub enum Failure {
     LostDelivery = 2,
     /// A leader has taken the client's node for dead, and has aborted the transaction.
     Fenced = 3,
-    /// A backup has paused the commits, or the outbox is full. The step can be repeated.
+    /// The commit is paused, its plan is outdated, or the outbox is full. It can be planned again.
     Busy = 4,
     /// A queue has moved to another group. The step can be planned again.
     Moved = 5,
@@ -115,7 +115,7 @@ pub struct Transactions {
     /// The steps that have failed, by session and batch, while their sessions may still ask.
     failures: BTreeMap<(SessionId, u64), Failure>,
     fences: Fences,
-    pauses: BTreeSet<TransactionId>,
+    pauses: BTreeMap<TransactionId, Option<QueueId>>,
 }
 
 /// For each session, the number up to which its transactions with holds must not commit any more.
@@ -169,9 +169,9 @@ impl Transactions {
         &self.fences
     }
 
-    /// The backups that have paused the commits.
-    pub fn pauses(&self) -> impl Iterator<Item = TransactionId> {
-        self.pauses.iter().copied()
+    /// The pauses of commits, each with its queue if it is that of a conditional delete.
+    pub fn pauses(&self) -> impl Iterator<Item = (TransactionId, Option<QueueId>)> {
+        self.pauses.iter().map(|(id, queue)| (*id, *queue))
     }
 
     /// Applies a record. The caller applies those that change a queue's holds.
@@ -195,7 +195,7 @@ impl Transactions {
                 self.failures.insert((session, batch), failure);
             }
             Record::Fenced(id) => self.fences.add(id),
-            Record::Paused(id) => _ = self.pauses.insert(id),
+            Record::Paused(id, queue) => _ = self.pauses.insert(id, queue),
             Record::Resumed(id) => _ = self.pauses.remove(&id),
         }
     }
@@ -229,7 +229,9 @@ impl Transactions {
         for (&session, &number) in &self.fences.0 {
             Record::Fenced(TransactionId { session, number }).encode(out);
         }
-        self.pauses().for_each(|id| Record::Paused(id).encode(out));
+        for (id, queue) in self.pauses() {
+            Record::Paused(id, queue).encode(out);
+        }
     }
 
     pub(crate) fn decode(input: &mut ByteReader<'_>) -> Result<Transactions, EntryError> {

@@ -15,6 +15,7 @@
 //!     7  Fenced     id
 //!     8  Paused     id
 //!     9  Resumed    id
+//!    10  Paused     id, queue u64                needs cluster version 11
 //! how:   0 ack, 1 drop, 2 requeue        cause: 0 plain, 1 failed, 2 moved
 //! ```
 
@@ -78,8 +79,8 @@ pub enum Record {
     },
     /// This transaction, and the earlier ones of its session, must not commit if they have holds.
     Fenced(TransactionId),
-    /// A backup pauses the commits.
-    Paused(TransactionId),
+    /// A backup pauses all commits, or a conditional delete pauses those that publish to its queue.
+    Paused(TransactionId, Option<QueueId>),
     /// The pause ends.
     Resumed(TransactionId),
 }
@@ -202,8 +203,9 @@ impl Record {
             Record::Numbered(_) => 5,
             Record::Failed { .. } => 6,
             Record::Fenced(_) => 7,
-            Record::Paused(_) => 8,
+            Record::Paused(_, None) => 8,
             Record::Resumed(_) => 9,
+            Record::Paused(_, Some(_)) => 10,
         }
     }
 
@@ -216,7 +218,7 @@ impl Record {
                 out.put_u64_le(*queue);
                 settles.encode(out);
             }
-            Record::Decided { id, queue } => {
+            Record::Decided { id, queue } | Record::Paused(id, Some(queue)) => {
                 id.encode(out);
                 out.put_u64_le(*queue);
             }
@@ -238,7 +240,7 @@ impl Record {
                 }
                 out.put_u8(*failure as u8);
             }
-            Record::Fenced(id) | Record::Paused(id) | Record::Resumed(id) => id.encode(out),
+            Record::Fenced(id) | Record::Paused(id, None) | Record::Resumed(id) => id.encode(out),
         }
     }
 
@@ -276,8 +278,9 @@ impl Record {
                 failure: Failure::from_code(input.u8()?).ok_or(Invalid(input.offset()))?,
             },
             7 => Record::Fenced(TransactionId::decode(input)?),
-            8 => Record::Paused(TransactionId::decode(input)?),
+            8 => Record::Paused(TransactionId::decode(input)?, None),
             9 => Record::Resumed(TransactionId::decode(input)?),
+            10 => Record::Paused(TransactionId::decode(input)?, Some(input.u64()?)),
             _ => return input.malformed(),
         }))
     }
@@ -296,7 +299,7 @@ mod tests {
         words.iter().flat_map(|word| word.to_le_bytes()).collect()
     }
 
-    /// Each kind of record, with its bytes in format version 10.
+    /// Each kind of record, with its stored bytes.
     fn stored() -> Vec<(Record, Vec<u8>)> {
         let id = words(&[1, 2, 3]);
         let position = OutboxPosition {
@@ -343,8 +346,9 @@ mod tests {
             (Record::Numbered(position), words(&[5, 6])),
             (failed, [words(&[1, 2, 9, 8]), vec![3]].concat()),
             (Record::Fenced(ID), id.clone()),
-            (Record::Paused(ID), id.clone()),
+            (Record::Paused(ID, None), id.clone()),
             (Record::Resumed(ID), id),
+            (Record::Paused(ID, Some(4)), words(&[1, 2, 3, 4])),
         ];
         let tagged = (1..).zip(bodies);
         (tagged.map(|(tag, (record, body))| (record, [vec![tag], body].concat()))).collect()
@@ -369,6 +373,6 @@ mod tests {
                 assert!(decoded.is_err(), "{record:?} up to {end}");
             }
         }
-        assert!(Record::decode(&mut ByteReader::new(&[10])).is_err());
+        assert!(Record::decode(&mut ByteReader::new(&[11])).is_err());
     }
 }

@@ -21,8 +21,11 @@ const CHECK_INTERVAL_MIN_MS: u64 = 50;
 /// The interval between writes to a client from which the broker has stopped reading. Its FIN
 /// waits behind unread data, but its system answers a write to a closed socket with a reset.
 const PROBE_INTERVAL_MS: u64 = 5000;
-/// The interval between the checks of a blocked connection.
+/// The interval between the checks of a connection that is blocked, or whose client has closed.
 const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a commit may wait for its queues if its client has closed the socket. That outlasts a
+/// failover. The end of the connection then frees the transaction's memory.
+const ABANDONED_COMMIT_MS: u64 = 5000;
 /// How long a connection may work on after its client is gone.
 const DETACHED_TIMEOUT_MS: u64 = 30_000;
 
@@ -45,7 +48,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                 .deadline()
                 .min(Instant::now() + self.tick_interval());
             self.timer.as_mut().reset(next);
-        } else if self.is_blocked()
+        } else if (self.is_blocked() || self.peer_closed)
             && self.timer.deadline() > Instant::now() + BLOCKED_CHECK_INTERVAL
         {
             self.timer
@@ -74,9 +77,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             return Duration::from_secs(1);
         }
         let heartbeats = self.connection.heartbeats();
-        let mut interval = match self.is_blocked() {
-            true => BLOCKED_CHECK_INTERVAL,
-            false => TIMEOUT_CHECK_INTERVAL,
+        let mut interval = if self.is_blocked() || self.peer_closed {
+            BLOCKED_CHECK_INTERVAL
+        } else {
+            TIMEOUT_CHECK_INTERVAL
         };
         for ms in [
             heartbeats.send_ms.div_ceil(2),
@@ -126,7 +130,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             return progress;
         }
         let is_blocked = self.is_blocked();
-        if is_blocked && self.peer_closed {
+        let commit_ms = self.connection.client().commit_wait_ms().unwrap_or(0);
+        if self.peer_closed && (is_blocked || commit_ms >= ABANDONED_COMMIT_MS) {
             self.hung_up("client unexpectedly closed TCP connection");
             return true;
         }

@@ -2,13 +2,15 @@
 //!
 //! The commit point is one entry in one group, the *home*. Before it, each other group checks the
 //! publishes that it could refuse, and holds its settles. After it, the home's leader finishes the
-//! transaction without this node.
+//! transaction without this node. If the client goes before that, this node keeps no message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable, is_placed};
 use leveret_host::blocking::run_blocking;
 use leveret_queue::transaction::{Failure, OutboxItem, TransactionId};
@@ -17,17 +19,13 @@ use leveret_replication::StepAction;
 use leveret_topology::QueueType;
 
 use super::Transaction;
-use super::steps::PendingStep;
+use super::steps::{PendingStep, RETRY_MAX, RETRY_MIN, for_client, has_client};
 use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::queues::dead_letter::attempt::refuses_at_limit;
 use crate::{Committed, Queues};
 
-/// The first and the longest pause before a step is repeated.
-const RETRY_MIN: Duration = Duration::from_millis(1);
-const RETRY_MAX: Duration = Duration::from_millis(250);
-
-/// How often a step that waits for its group checks that the client is still there.
-const CLIENT_POLL: Duration = Duration::from_secs(1);
+/// The fewest replicas of a home that forwards parts, unless the cluster has fewer nodes.
+pub(super) const HOME_REPLICAS_MIN: usize = 3;
 
 /// One group's share of an attempt to commit.
 #[derive(Default)]
@@ -52,6 +50,8 @@ struct Coordinator {
     home: Option<GroupId>,
     /// The queues that may hold the transaction's settles, with their groups at that time.
     holds: BTreeMap<QueueId, GroupId>,
+    /// The groups other than the home that were unavailable at the latest attempt.
+    delaying: Vec<GroupId>,
 }
 
 /// Commits a transaction, and answers `reply`. It ends the holds even if the client has gone.
@@ -72,14 +72,20 @@ pub(super) async fn commit(
         entry: entry.map_or(Bytes::new(), |entry| entry.finish(None).to_bytes()),
         home: None,
         holds: BTreeMap::new(),
+        delaying: Vec::new(),
     };
     let mut pause = RETRY_MIN;
     let outcome = loop {
         let outcome = coordinator.attempt().await;
-        if !coordinator.has_client() || !matches!(outcome, Err(Failure::Busy | Failure::Moved)) {
+        if !matches!(outcome, Err(Failure::Busy | Failure::Moved)) {
             break outcome;
         }
-        tokio::time::sleep(pause).await;
+        let backoff = coordinator.await_next_attempt(pause);
+        if !has_client(&coordinator.reply)
+            || for_client(&coordinator.reply, backoff).await.is_none()
+        {
+            break outcome;
+        }
         pause = RETRY_MAX.min(2 * pause);
     };
     coordinator.finish(outcome.is_ok());
@@ -88,18 +94,27 @@ pub(super) async fn commit(
 }
 
 impl Coordinator {
-    fn has_client(&self) -> bool {
-        Arc::strong_count(&self.reply) > 1
+    /// The outcome of a step. Once the client has gone, the step is dropped with its messages,
+    /// unless a leader has it already, and its outcome is unknown.
+    async fn await_step(&self, group: GroupId, step: &Arc<PendingStep>) -> Result<(), Failure> {
+        let outcome = for_client(&self.reply, step.outcome()).await;
+        outcome.unwrap_or_else(|| {
+            if let Some(session) = self.queues.session(group) {
+                session.abandon_step(step);
+            }
+            Err(Failure::Unknown)
+        })
     }
 
-    /// The outcome of a step before the commit point. It is unknown once the client has given up.
-    async fn await_prepared(&self, step: &PendingStep) -> Result<(), Failure> {
-        loop {
-            match tokio::time::timeout(CLIENT_POLL, step.outcome()).await {
-                Ok(outcome) => return outcome,
-                Err(_) if !self.has_client() => return Err(Failure::Unknown),
-                Err(_) => {}
-            }
+    /// Waits for `pause`, and until the groups that have delayed the commit are available.
+    async fn await_next_attempt(&self, pause: Duration) {
+        tokio::time::sleep(pause).await;
+        while self
+            .delaying
+            .iter()
+            .any(|group| self.is_unavailable(*group))
+        {
+            tokio::time::sleep(RETRY_MAX).await;
         }
     }
 
@@ -115,7 +130,8 @@ impl Coordinator {
             share.targets.insert(queue);
             share.bytes += target.bytes;
             // Only its group knows whether a deleted queue had to be empty.
-            if target.may_refuse_duplicates || info.is_none_or(|info| refuses_at_limit(info)) {
+            let may_refuse = info.is_none_or(|info| info.is_ending() || refuses_at_limit(info));
+            if may_refuse || target.may_refuse_duplicates {
                 share.refusing.insert(queue);
             }
         }
@@ -130,9 +146,10 @@ impl Coordinator {
         shares
     }
 
-    fn lacks_majority(&self, group: GroupId) -> bool {
-        let cluster = self.queues.cluster();
-        cluster.is_some_and(|cluster| cluster.majorities.is_waiting(group))
+    /// Whether a part for this group would have to wait in the outbox.
+    fn is_unavailable(&self, group: GroupId) -> bool {
+        let session = self.queues.session(group);
+        self.queues.lacks_majority(group) || session.is_some_and(|own| own.leader().is_none())
     }
 
     /// The group of the commit point. All shares depend on it until they are forwarded, so it is as
@@ -149,14 +166,19 @@ impl Coordinator {
             MIRRORED_TRANSIENT
         };
         let mut candidates = Vec::from_iter(shares.keys().copied().chain([base]));
-        candidates.retain(|group| is_durable(*group) == needs_disk && !self.lacks_majority(*group));
+        candidates.retain(|group| {
+            is_durable(*group) == needs_disk && !self.queues.lacks_majority(*group)
+        });
         let topology = self.queues.base.topology();
         let nodes = topology.nodes().count();
         let replicas = |group: &GroupId| {
             let placed = topology.placed_group(*group);
             placed.map_or(nodes, |placed| placed.voters().count())
         };
-        let enough = shares.keys().map(replicas).fold(3, usize::max);
+        let enough = shares
+            .keys()
+            .map(replicas)
+            .fold(HOME_REPLICAS_MIN, usize::max);
         let best = candidates.into_iter().max_by_key(|group| {
             let share = shares.get(group);
             let size = share.map(|share| (share.settles.len(), !is_placed(*group), share.bytes));
@@ -180,7 +202,13 @@ impl Coordinator {
     }
 
     async fn attempt(&mut self) -> Result<(), Failure> {
+        // The index is read before the topology, which is therefore at least as recent.
+        let cluster = self.queues.cluster();
+        let planned_at = cluster
+            .filter(|_| ClusterFeature::OrderedCommits.is_on(&self.queues.base))
+            .map(|cluster| cluster.groups.applied_cell().load(Ordering::Acquire));
         let mut others = self.shares();
+        self.delaying.clear();
         if others.is_empty() && self.holds.is_empty() {
             return Ok(());
         }
@@ -197,13 +225,26 @@ impl Coordinator {
                 groups: groups.into_iter().collect(),
             }
         });
+        self.delaying = Vec::from_iter(
+            others
+                .into_keys()
+                .filter(|group| self.is_unavailable(*group)),
+        );
         let commit = StepAction::Commit {
             entry: self.entry_for(own.targets.len(), |queue| own.targets.contains(&queue)),
             outgoing,
-            is_delayed: others.keys().any(|group| self.lacks_majority(*group)),
+            is_delayed: !self.delaying.is_empty(),
+            planned_at,
         };
         let pending = self.queues.submit_step(home, self.id, commit, &own.settles);
-        pending.outcome().await
+        let outcome = self.await_step(home, &pending).await;
+        if outcome == Err(Failure::Unknown) && !self.holds.is_empty() {
+            // The holds may end only when the home can no longer commit the transaction, or has
+            // applied them.
+            self.entry = Bytes::new();
+            _ = pending.outcome().await;
+        }
+        outcome
     }
 
     /// Has the other groups check their publishes and hold their settles, all at once.
@@ -228,7 +269,7 @@ impl Coordinator {
         }
         let mut result = Ok(());
         for (group, settles, step) in pending {
-            let outcome = self.await_prepared(&step).await;
+            let outcome = self.await_step(group, &step).await;
             if matches!(outcome, Ok(()) | Err(Failure::Unknown)) {
                 self.holds
                     .extend(settles.iter().map(|settle| (settle.queue, group)));

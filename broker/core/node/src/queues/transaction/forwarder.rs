@@ -115,11 +115,8 @@ impl Queues {
                 done.extend(self.take_deleted(&mut checked.1));
                 checked.0 = leveret_host::now();
             }
-            for Sent { key, .. } in done {
-                let is_last = forwarder.lines.lock().end_part(key);
-                if is_last {
-                    self.report_forwarded(key);
-                }
+            for sent in done {
+                self.report_forwarded(&sent);
             }
             let is_idle = lagging.is_empty() && forwarder.lines.lock().unfinished.is_empty();
             forwarder.changed.lock().extend(lagging);
@@ -148,7 +145,10 @@ impl Queues {
     }
 
     /// Submits an item's parts, unless this node has done so in an earlier era.
-    fn forward(&self, home: GroupId, PendingItem { position, id, item }: &PendingItem) {
+    fn forward(&self, home: GroupId, pending: &PendingItem) {
+        let PendingItem {
+            position, id, item, ..
+        } = pending;
         let forwarder = &self.transactions.forwarder;
         let key = (home, *position);
         if forwarder.lines.lock().unfinished.contains_key(&key) {
@@ -161,7 +161,7 @@ impl Queues {
             info.map_or(home, |info| info.group)
         };
         let mut targets = BTreeMap::<GroupId, Vec<QueueId>>::new();
-        for queue in item.targets() {
+        for &queue in &pending.targets {
             targets.entry(group_of(queue)).or_default().push(queue);
         }
         let holds = Vec::from_iter(item.holds.iter().map(|queue| (group_of(*queue), *queue)));
@@ -264,9 +264,17 @@ impl Queues {
         deleted
     }
 
-    fn report_forwarded(&self, (home, position): ItemKey) {
-        if let Some(group) = self.replicated_group(home) {
+    /// Reports a finished part to its home.
+    fn report_forwarded(&self, sent: &Sent) {
+        let (home, position) = sent.key;
+        let is_last = self.transactions.forwarder.lines.lock().end_part(sent.key);
+        let Some(group) = self.replicated_group(home) else {
+            return;
+        };
+        if is_last {
             group.replica().item_forwarded(position, self.base.now_ms());
+        } else if sent.bytes > 0 {
+            group.replica().part_forwarded(position, &sent.queues);
         }
     }
 

@@ -5,6 +5,7 @@
 //! `forwarder`. `docs/internals/transactions.md` has the design.
 
 mod coordinator;
+mod delete;
 mod forwarder;
 mod pause;
 mod per_group;
@@ -24,6 +25,7 @@ use leveret_queue::{
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
+pub(super) use self::delete::ConditionalDelete;
 pub use self::forwarder::WaitingParts;
 pub use self::pause::CommitPause;
 use crate::clients::pending_reply::{Answer, PendingReply};
