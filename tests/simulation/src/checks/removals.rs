@@ -317,7 +317,8 @@ impl Checker<'_> {
         // No consumer can take dead letters, retries or the batch of a job.
         let is_blocked = |it: &Rules| {
             let set_aside = has_mover.then_some(State::Unacked);
-            let states = Vec::from_iter(set_aside.into_iter().chain([State::DeadLetter]));
+            let letters = it.prefers_backpressure().then_some(State::DeadLetter);
+            let states = Vec::from_iter(set_aside.into_iter().chain(letters));
             is_full(it, removal.length.of(&states))
         };
         if let Some(queue) = self.consumed_queue(removal.stage)
