@@ -32,7 +32,7 @@ const LETTERS: &str = "letters";
 /// The TTL for [`Operation::MessageExpiry`]. It outlasts the handover.
 const TTL_MS: u64 = 25_000;
 /// The time in which a queue expires, and is renamed if it has stuck letters.
-const END_MS: u64 = 34_000;
+const END_MS: u64 = 36_000;
 /// The time in which stuck letters move on, and a queue expires.
 const RELEASE_MS: u64 = 6000;
 /// A node runs eight jobs at once. Half are for the states, and half for the operations.
@@ -204,7 +204,12 @@ impl Table {
         self.during_states(racing, hand_over).await;
         let (last, first): (Vec<_>, Vec<_>) =
             (rows.into_iter()).partition(|row| row[0].cell.operation.is_node_wide());
-        join_all(first.into_iter().map(|row| self.operate(row))).await;
+        // A move hands every queue of its group over, so it waits for the other operations.
+        let (moves, first): (Vec<_>, Vec<_>) =
+            (first.into_iter()).partition(|row| row[0].cell.operation == Operation::Replicas);
+        for rows in [first, moves] {
+            join_all(rows.into_iter().map(|row| self.operate(row))).await;
+        }
         // An alarm can change a leader, which starts the timers of an ending queue again.
         self.world.sleep(END_MS).await;
         for row in last {
@@ -237,7 +242,7 @@ impl Table {
 
     /// Describes how the outcome differs from each one that the model allows, if it does.
     fn judge(&self, cell: Cell, found: &Outcome) -> Option<String> {
-        let allowed = model::outcomes(self.run, cell);
+        let allowed = model::outcomes(self.run, cell, states::has_changed_leader(cell));
         self.world.note(format_args!("{cell}: {found}"));
         if found.is_among(&allowed) {
             return None;

@@ -146,7 +146,7 @@ struct Queue {
 
 /// The outcomes that a cell may have. A state in flight ends before, during or after the operation,
 /// and the outcome must be that of one such order.
-pub(super) fn outcomes(run: Run, cell: Cell) -> Vec<Outcome> {
+pub(super) fn outcomes(run: Run, cell: Cell, has_changed_leader: bool) -> Vec<Outcome> {
     let mut queue = Queue::new(cell);
     let is_in_flight = cell.state.is_in_flight();
     let mut queues = Vec::new();
@@ -171,7 +171,7 @@ pub(super) fn outcomes(run: Run, cell: Cell) -> Vec<Outcome> {
         let may_end = is_in_flight || cell.state == State::Shovel && run.handover != Handover::None;
         let steps = [Queue::operate, Queue::probe];
         let earliest = if may_end { 0 } else { steps.len() };
-        for start in queue.starts(run) {
+        for start in queue.starts(run, has_changed_leader) {
             for position in earliest..=steps.len() {
                 let mut queue = start.clone();
                 steps[..position].iter().for_each(|step| step(&mut queue));
@@ -334,10 +334,13 @@ impl Queue {
     }
 
     /// How far the state may have come when the operation arrives.
-    fn starts(self, run: Run) -> Vec<Queue> {
+    fn starts(self, run: Run, has_changed_leader: bool) -> Vec<Queue> {
         let mut other = self.clone();
         if self.state == State::Pending {
             other.messages[0].place = Place::Target;
+        } else if self.state == State::Job && has_changed_leader {
+            // A reservation ends with its leader.
+            other.shift(&[Place::Reserved], Place::Ready);
         } else if self.state == State::Shovel && run.handover != Handover::None {
             other.is_shovel_starting = true;
         }
@@ -354,7 +357,10 @@ impl Queue {
                 return;
             }
             State::Job => {
-                self.remove(&[Place::Reserved]);
+                self.messages.retain(|message| {
+                    message.number == PROBE
+                        || !matches!(message.place, Place::Reserved | Place::Ready)
+                });
                 self.add(&NUMBERS, Place::Moved, None);
             }
             // The deletion closes the connections to the virtual host.

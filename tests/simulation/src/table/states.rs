@@ -1,7 +1,7 @@
 //! Brings the messages of a cell into their state, and out of it again.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use leveret_client::amqp::{Client, Closed};
@@ -18,10 +18,13 @@ use tokio::sync::{SemaphorePermit, oneshot};
 use super::client::{CellClient, confirm, persistent, publish, short};
 use super::model::{Commit, NUMBERS, PUSHERS};
 use super::rows::{BODY_BYTES, HOUR_MS, Operation, State};
-use super::{TTL_MS, Table};
+use super::{Cell, TTL_MS, Table};
 
 thread_local! {
     static NAMES: RefCell<BTreeMap<QueueId, String>> = const { RefCell::new(BTreeMap::new()) };
+    /// The queues in which a job holds a batch, and those that have got a new leader meanwhile.
+    static HELD: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
+    static INTERRUPTED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
     /// The cells that wait until a job has reserved their messages.
     static WAITING: RefCell<BTreeMap<String, oneshot::Sender<()>>> =
         const { RefCell::new(BTreeMap::new()) };
@@ -36,11 +39,24 @@ pub(super) fn observe_jobs() {
         Event::Hold(Hold::Reserved(_)) => {
             let name = NAMES.with_borrow(|names| names[&queue].clone());
             if let Some(cell) = WAITING.with_borrow_mut(|waiting| waiting.remove(&name)) {
+                HELD.with_borrow_mut(|held| held.insert(name));
                 let _ = cell.send(());
+            }
+        }
+        Event::Began => {
+            if let Some(name) = NAMES.with_borrow(|names| names.get(&queue).cloned())
+                && HELD.with_borrow(|held| held.contains(&name))
+            {
+                INTERRUPTED.with_borrow_mut(|interrupted| interrupted.insert(name));
             }
         }
         _ => {}
     });
+}
+
+/// Whether the cell's queue got a new leader during its job, as leader balancing can cause.
+pub(super) fn has_changed_leader(cell: Cell) -> bool {
+    INTERRUPTED.with_borrow(|interrupted| interrupted.contains(&cell.queue()))
 }
 
 impl Table {
@@ -349,6 +365,7 @@ impl CellClient<'_> {
             // The census shows what the job has done, also if its queue is gone.
             let id = self.job.take();
             let _ = self.await_job(&id, &[]).await;
+            HELD.with_borrow_mut(|held| held.remove(&self.cell.queue()));
         }
     }
 
