@@ -260,6 +260,39 @@ def test_cluster_of_mixed_initial_members_stays_at_the_older_version(old, new, t
     assert equal_mirrors(cluster.nodes)
 
 
+@pytest.mark.parametrize("count", [1, 3])
+def test_stuck_and_due_messages_outlast_an_upgrade_and_its_rollback(old, new, tmp_path, closing, count):
+    servers = closing(Cluster(old, tmp_path, **{"cluster.queue_groups": 1}) if count == 3 else Leveret(old, tmp_path / "node"))
+    servers.start()
+    nodes = servers.nodes if count == 3 else [servers]
+
+    def waiting():
+        return {row["name"]: row["messages_dlx"] for row in rows(nodes[0], "list_queues", "name", "messages_dlx")}
+
+    for number, binary in enumerate((new, old, new, None), start=1):
+        channel = Wire.opened(address(nodes[0])).channel()
+        channel.confirm()
+        channel.declare("source", durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"})
+        channel.exchange("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+        channel.put("source", b"expired %d" % number, delivery_mode=2)
+        channel.publish("later", "", b"due %d" % number, mandatory=True, delivery_mode=2, headers={"x-delay": 1})
+        channel.settled()
+        channel.wire.close()
+        until(lambda: waiting() == {"source": number, "amq.delayed.later": number}, "the messages are stuck")  # noqa: B023
+        if binary is None:
+            ctl(nodes[0], "finalize_upgrade")
+        for node in nodes:
+            (upgrade_steps.replace_binary if count == 3 else restart_with)(node, binary or new)
+    channel = Wire.opened(address(nodes[0])).channel()
+    assert channel.call("queue.purge", queue="source").message_count == 0
+    channel.declare("target", durable=True)
+    channel.bind("target", "amq.fanout")
+    channel.bind("target", "later")
+    channel.consume("target", no_ack=True)
+    bodies = sorted(delivery.body for delivery in channel.deliveries(8, timeout=DEADLINE_S))
+    assert bodies == [b"%s %d" % (kind, number) for kind in (b"due", b"expired") for number in range(1, 5)]
+
+
 def test_doctor_works_beside_the_previous_release(old, new, tmp_path, closing):
     cluster = closing(Cluster(new, tmp_path))
     asked, _, previous = cluster.nodes

@@ -85,7 +85,7 @@ fn keeps_empty_queues(topology: &Topology) -> bool {
 /// Whether a non-durable queue has messages. Those that an earlier start has kept are journaled.
 fn has_kept_messages(machine: &Machine) -> bool {
     let mut transient = machine.queues().filter(|queue| !queue.settings().durable);
-    transient.any(|queue| queue.depth().ready + queue.depth().unacked > 0)
+    transient.any(|queue| queue.messages_at_stake() > 0)
 }
 
 /// Whether this start is a step into a cluster, and not an ordinary restart. A node is joinable

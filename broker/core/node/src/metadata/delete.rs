@@ -76,6 +76,14 @@ impl MetadataLog {
             }
             delete.keeps_letters = true;
         };
+        if submitted.is_ok() && delete.keeps_letters {
+            // A consumer or a message may have come between the check and the rename.
+            let (late, more) = group.with(|machine, store, effects| {
+                machine.delete_except_letters(id, now_ms, store, effects)
+            });
+            messages += late;
+            follow_up.merge(more);
+        }
         if submitted.is_err() && is_marked {
             group.with_machine(|machine| machine.set_conditional_delete(id, false));
         }

@@ -37,7 +37,7 @@ use std::sync::Arc;
 use leveret_bytes::ByteReader;
 
 use super::delivered::WORD_SEQS;
-use super::letters::{LetterState, Size, letter_numbers};
+use super::letters::{LetterState, LoggedLines, Size, letter_numbers};
 use super::{Gap, Notes, Planned, SeqSet, StoredBounds, TURNS_MAX, Tokens, Turns};
 use crate::activity::WaitTimes;
 use crate::dispatch::Bucket;
@@ -125,6 +125,11 @@ pub(crate) fn hold_ended(id: TransactionId) -> Vec<u8> {
 
 pub(crate) fn letter(seq: Seq, size: Size, state: &LetterState) -> Vec<u8> {
     record(LETTER, letter_numbers(seq, size, state))
+}
+
+pub(crate) fn lines(lines: &LoggedLines) -> impl Iterator<Item = Vec<u8>> + use<> {
+    let bodies = lines.line_numbers().into_iter();
+    bodies.map(|numbers| record(LINE, numbers))
 }
 
 pub(crate) fn horizon(queue_ms: u64) -> Vec<u8> {
@@ -319,8 +324,7 @@ impl Notes {
         records.extend(bounds.as_deref().map(self::bounds));
         records.extend(overhead.map(|count| record(OVERHEAD, [count.from, count.bytes])));
         records.extend(holds.iter().map(hold));
-        let lines = lines.line_numbers().into_iter();
-        records.extend(lines.map(|numbers| record(LINE, numbers)));
+        records.extend(self::lines(lines));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
         if tracking.as_deref().is_some_and(Tracking::is_bound_by_bytes) {

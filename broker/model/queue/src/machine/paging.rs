@@ -121,12 +121,11 @@ impl Machine {
     pub fn paged(&self) -> Vec<(QueueId, QueueState)> {
         let mut all = Vec::new();
         for queue in self.queues.values() {
-            let depth = queue.depth();
-            if depth.ready + depth.unacked <= queue.journaled_messages {
+            if queue.account().waiting <= queue.journaled_messages {
                 continue;
             }
-            let tails = queue.ready.parts().map(|(_, _, tail)| tail.clone());
-            let mut levels: Vec<RunSet> = tails.filter(|tail| !tail.is_empty()).collect();
+            let runs = queue.runs().filter(|runs| !runs.is_empty());
+            let mut levels: Vec<RunSet> = runs.cloned().collect();
             let mut single = RunSet::default();
             for hot in ready_and_held(queue).filter(|hot| is_paged(hot.location)) {
                 single.insert_behind(hot.seq, hot.location, hot.location);
@@ -149,9 +148,9 @@ impl Machine {
             let mut unused = moved.len() as u32;
             if let Some(queue) = moved.first().and_then(|(id, _)| self.queues.get_mut(id)) {
                 for (_, seq) in moved {
-                    let run = queue.ready.parts().find_map(|(_, _, tail)| tail.get(*seq));
+                    let run = queue.runs().find_map(|runs| runs.get(*seq));
                     if let Some(run) = run.filter(|run| is_paged(run.location)) {
-                        queue.ready.relocate(*seq, to);
+                        queue.relocate(*seq, to);
                         store.release(run.location, 1);
                         unused -= 1;
                     }

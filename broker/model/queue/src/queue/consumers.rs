@@ -22,8 +22,8 @@ impl Queue {
         let is_sole_consumer =
             self.consumers.attached == 0 && !self.settings.single_active_consumer;
         let has_conflict = self.consumers.exclusive || (spec.exclusive && !is_sole_consumer);
-        // The client has looked the queue up before it lost its name.
-        let has_ended = self.settings.expires_ms == Some(0) && before.is_none();
+        // The client has looked the queue up before it lost its name, or has missed its cancel.
+        let has_ended = self.settings.expires_ms == Some(0);
         if has_conflict || has_ended || self.has_conditional_delete {
             return Err(());
         }

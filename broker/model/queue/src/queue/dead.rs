@@ -73,6 +73,8 @@ pub(crate) struct Dead {
     last_place: Option<Place>,
     /// No line is empty.
     lines: BTreeMap<Arc<LetterState>, Line>,
+    /// The finalize has come since the last run, and the log does not have the lines yet.
+    has_unlogged_lines: bool,
     /// The stuck letters that the length limit has dropped since the node last asked.
     dropped: u64,
     horizon: horizon::Horizon,
@@ -109,6 +111,7 @@ impl Dead {
 
     /// Retries the unroutable letters that the `new` settings do not keep.
     pub(super) fn settings_changed(&mut self, old: &Settings, new: &Settings) {
+        self.has_unlogged_lines |= old.logs_only_marks && !new.logs_only_marks;
         for (state, line) in &mut self.lines {
             if old.keeps(state.reason) && !new.keeps(state.reason) {
                 line.request_sweep();
@@ -430,6 +433,9 @@ impl Queue {
         dead.holds = false;
         for line in dead.lines.values_mut() {
             line.start_sweep(ctx.now_ms);
+        }
+        if std::mem::take(&mut dead.has_unlogged_lines) {
+            self.log_lines(ctx);
         }
         let result = self.drop_overflowed(ctx).and_then(|()| self.send_due(ctx));
         if let Err(error) = result

@@ -244,6 +244,21 @@ fn restart_knows_why_letters_are_stuck_and_probes_with_one_for_each_cause() {
 }
 
 #[test]
+fn finalize_logs_why_the_earlier_letters_are_stuck() {
+    let mut sender = expired(true);
+    let settings = Settings {
+        logs_only_marks: false,
+        ..sender.node.queues[&Q]
+    };
+    sender.update(Q, settings);
+    sender.node.queues.insert(Q, settings);
+    sender.node.crash(false, false);
+    assert_eq!(stuck(&sender), 4000);
+    let depth = sender.node.machine.queue(Q).expect("there").depth();
+    assert_eq!((depth.ready, depth.ready_bytes), (10, 160));
+}
+
+#[test]
 fn retry_that_fails_again_or_waits_for_the_broker_writes_nothing() {
     for obstacle in [FULL, Obstacle::Node, Obstacle::Unavailable(1)] {
         let mut sender = overflowing(100);

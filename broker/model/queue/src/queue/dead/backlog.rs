@@ -200,7 +200,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Removes the stuck letters among the ascending `picks`. Returns `false` if the call must be
+    /// Removes the waiting letters among the ascending `picks`. Returns `false` if the call must be
     /// repeated, because one is being retried or has to be read from the disk.
     pub(in crate::queue) fn remove_stuck(
         &mut self,
@@ -212,7 +212,7 @@ impl Queue {
             let mut reader = Reader::default();
             let mut is_done = true;
             for &Pick { seq, .. } in picks {
-                let Some(dead) = queue.dead.as_ref().filter(|dead| dead.is_stuck(seq)) else {
+                let Some(dead) = queue.dead.as_ref().filter(|dead| dead.is_filed(seq)) else {
                     continue;
                 };
                 is_done &= !dead.in_flight.contains(seq);

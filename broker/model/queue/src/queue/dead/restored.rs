@@ -3,10 +3,13 @@
 //! The log has the lines at all times. A [mark](mod@super::mark) is the lesser form: it has no
 //! obstacle and no size, so a marked message is read before it joins a line.
 
+use std::collections::VecDeque;
+
 use super::line::{Line, Place};
 use super::{LetterState, TargetFilter, mark, marked};
 use crate::account::Reason;
 use crate::handover::letters::{LoggedLine, LoggedLines};
+use crate::handover::records;
 use crate::history::{Event, is_observed, report};
 use crate::queue::{Ctx, Queue};
 use crate::{Location, QueueState, RunSet, Seq, StoreError};
@@ -29,23 +32,43 @@ fn split_off(level: &mut RunSet, seqs: &RunSet) -> RunSet {
     taken
 }
 
+/// Merges sets in pairs, so that a run moves only a few times although they interleave.
+fn merged(mut sets: VecDeque<RunSet>) -> RunSet {
+    let mut first = sets.pop_front().unwrap_or_default();
+    while let Some(second) = sets.pop_front() {
+        first.merge(second);
+        sets.push_back(first);
+        first = sets.pop_front().unwrap_or_default();
+    }
+    first
+}
+
 impl Queue {
-    /// The lines, with the sizes of their journaled letters, or of all if they are `exported`.
+    /// The lines with their journaled letters, or with all if they are `exported`.
     pub fn logged_lines(&self, exported: bool) -> LoggedLines {
         let lines = self.dead.iter().flat_map(|dead| &dead.lines);
         let logged = lines.map(|(state, line)| {
             let mut seqs = line.runs.clone();
-            for hot in line.unstored.values() {
-                seqs.insert(hot.seq, Location::START);
-            }
-            let size = if exported {
-                line.size()
+            let mut size = line.size();
+            if exported {
+                for hot in line.unstored.values() {
+                    seqs.insert(hot.seq, Location::START);
+                }
             } else {
-                line.journaled
-            };
+                seqs = seqs.into_journaled();
+                size = line.journaled;
+            }
             (state.clone(), LoggedLine { seqs, size })
         });
+        let logged = logged.filter(|(_, line)| !line.seqs.is_empty());
         LoggedLines(logged.collect())
+    }
+
+    /// Logs the lines whose letters have only marks, because they are older than the finalize.
+    pub(super) fn log_lines(&self, ctx: &mut Ctx<'_>) {
+        for record in records::lines(&self.logged_lines(false)) {
+            ctx.effects.log_notes(self.id, &record);
+        }
     }
 
     /// The marks that stand for the lines in a checkpoint, while the log cannot have those.
@@ -84,10 +107,8 @@ impl Queue {
     pub fn adopt_lines(&mut self, lines: LoggedLines, state: &mut QueueState) -> u64 {
         let mut count = 0;
         for (letter_state, LoggedLine { seqs, mut size }) in lines.0 {
-            let mut runs = RunSet::default();
-            for level in &mut state.levels {
-                runs.merge(split_off(level, &seqs));
-            }
+            let levels = state.levels.iter_mut();
+            let runs = merged(levels.map(|level| split_off(level, &seqs)).collect());
             if runs.is_empty() {
                 continue;
             }
