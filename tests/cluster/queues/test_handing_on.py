@@ -3,7 +3,6 @@
 import pytest
 from harness.cluster import ctl, rows
 from harness.federation import until
-from wire import Refused
 
 from test_dead_letters import AT_LEAST_ONCE, WAITING, cell, channel_of, expiring, leader_of, receive, send, wait_for
 
