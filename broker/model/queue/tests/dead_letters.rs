@@ -584,6 +584,37 @@ fn refused_dead_letter_is_not_fetched_among_hundreds_of_queues() {
     assert_eq!(sender.under_way.len(), 1);
 }
 
+/// Regression: each of the rejects that exceeded the in-flight limit read its whole record.
+#[test]
+fn scattered_letters_of_one_record_are_read_together() {
+    const MESSAGES: u64 = 1000;
+    let mut sender = Sender::new([Q], dead_lettering());
+    let mut entry = EntryBuilder::default();
+    for id in 0..MESSAGES {
+        entry.enqueue(&[Q], &message(&[&body_of(id, 8)]), true);
+    }
+    sender.node.submit(entry);
+    let slot = sender.attach(&FakeLink::new(usize::MAX >> 8));
+    let one = |first| UnackedRange {
+        slot,
+        first,
+        count: 1,
+    };
+    let scattered = Vec::from_iter((1..=MESSAGES).step_by(2).map(one));
+    let ((), effects) = sender.node.call(|machine, now, store, effects| {
+        let _pause = effects.pause_dead_letters();
+        machine.reject(Q, &scattered, false, now, store, effects);
+    });
+    sender.take(effects);
+    assert!(sender.under_way.is_empty(), "they wait");
+    sender.node.store.walked.store(0, Ordering::Relaxed);
+    sender.settle_down();
+    let rejected = (0..MESSAGES).step_by(2).map(|id| (Q, id));
+    assert_eq!(sender.arrived, Vec::from_iter(rejected));
+    let reads = sender.node.store.walked.load(Ordering::Relaxed);
+    assert!((1..10).contains(&reads), "{reads} reads of the record");
+}
+
 /// Letters that wait for their first attempt are not redelivered after a restart.
 #[test]
 fn waiting_dead_letter_survives_a_restart() {

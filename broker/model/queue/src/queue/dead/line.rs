@@ -261,7 +261,11 @@ impl Line {
                 1
             };
             let near = near.map_or(Location::NONE, |(_, location)| location);
-            reader.ahead = read_run(store, queue, &run, near, reader.count)?.into();
+            // A relocated record may lack the messages between the letters.
+            let scattered = self.stretch_in_record(run, reader.count);
+            let read = |run: Run| read_run(store, queue, &run, near, reader.count);
+            let stored = scattered.and_then(|stretch| read(stretch).ok());
+            reader.ahead = stored.map_or_else(|| read(run), Ok)?.into();
         }
         let missing = || StoreError(format!("dead letter {seq} of queue {queue} has no record"));
         let stored = reader.ahead.pop_front_if(|next| next.seq == seq);
@@ -278,6 +282,17 @@ impl Line {
             claimable: false,
             level: 0,
         })
+    }
+
+    /// The messages from `run` to the last later run of the same record, at most `max` of them. This
+    /// includes those between the runs, which are no letters. Returns `None` if no such run follows.
+    fn stretch_in_record(&self, run: Run, max: u32) -> Option<Run> {
+        let limit = run.first.saturating_add(max.into());
+        let is_near =
+            |later: &Run| (later.location, later.span) == (run.location, 0) && later.end() <= limit;
+        let last = self.runs.iter_from(run.end()).take_while(is_near).last()?;
+        let count = (last.end() - run.first) as u32;
+        Some(Run { count, ..run })
     }
 
     fn place_of(&self, seq: Seq) -> Place {
