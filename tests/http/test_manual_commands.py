@@ -103,7 +103,7 @@ def test_delays(local, follow):
 def test_prefetch_and_direct_reply_to(local):
     with local.connect() as connection:
         channel, printed = connection.channel(), []
-        channel.queue_declare("requests")
+        channel.queue_declare("requests", durable=True)
         for page in "flow", "direct-reply-to":
             (example,) = code_blocks(ROOT / f"docs/clients/{page}.md", "python")
             exec(example, {"pika": pika, "channel": channel, "print": printed.append})
@@ -128,10 +128,10 @@ def test_messages(local, follow):
         channel.basic_reject(channel.basic_get("orders")[0].delivery_tag, requeue=False)
         until(lambda: channel.queue_declare("dlq", passive=True).method.message_count, "the dead letter arrives")
         page = "operate/messages.md"
-        search, export, age = shell_blocks(ROOT / "docs" / page)
+        search, stuck, export, age = shell_blocks(ROOT / "docs" / page)
         follow(page, script=export)
         assert take(channel, "parked")[2] == b"order-4711"
-        output = follow(page, script=search + age) + follow("reference/messages.md")
+        output = follow(page, script=search + stuck + age) + follow("reference/messages.md")
         assert "order-4711" in output and "Replayed 1 message." in output and '"cursor"' in output
         assert take(channel, "orders")[2] == b"order-4711"
 
