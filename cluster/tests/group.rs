@@ -792,6 +792,8 @@ async fn membership_converges_across_leader_changes() {
     let (leader, _) = cluster.led(0).await;
     let members: BTreeSet<MemberId> = leader.membership().nodes().map(|(id, ())| *id).collect();
     assert_eq!(members, wanted.voters);
+    // The removed member may still lead, and its kill waits until nothing holds its group.
+    drop(leader);
     cluster.kill(node_of(out)).await;
     cluster.propose(0, "b").await;
     assert_eq!(cluster.agreed(0, 2).await, ["a", "b"]);
