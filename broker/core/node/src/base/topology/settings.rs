@@ -46,16 +46,12 @@ pub(crate) fn settings(queue: &QueueInfo, version: Version) -> Settings {
         QuorumRules::RabbitMq42 => settings.rabbitmq_4(),
         QuorumRules::RabbitMq43 => settings.into_rabbitmq_43(),
     };
-    let settings = queue.delayed_exchange().map_or(settings, |_| Settings {
+    let mut settings = queue.delayed_exchange().map_or(settings, |_| Settings {
         logs_only_marks: settings.logs_only_marks,
         ..Settings::delay_queue()
     });
     if queue.is_ending() {
-        // No restore fills it any more, so its letters move on.
-        return Settings {
-            expires_ms: Some(0),
-            ..settings
-        };
+        settings.expires_ms = Some(0);
     }
     match RestoreHold::of_queue(queue) {
         Some(RestoreHold::Held) => settings.held(),

@@ -29,6 +29,10 @@ impl Queue {
 
     /// See [`crate::Machine::has_letters_on_their_way`].
     pub fn has_letters_on_their_way(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        if self.settings.is_held() {
+            // A restore sends no letter, and its backup still has them all.
+            return false;
+        }
         self.letters().messages + self.letters_in_admission() > self.obstructed_letters()
             || self.has_marks()
             || self.settings.dead_letter && self.has_due_messages(ctx)
