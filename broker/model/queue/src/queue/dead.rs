@@ -73,6 +73,8 @@ pub(crate) struct Dead {
     last_place: Option<Place>,
     /// No line is empty.
     lines: BTreeMap<Arc<LetterState>, Line>,
+    /// The job that is copying stuck letters, and until when. None is retried or dropped meanwhile.
+    reservation: Option<(u64, u64)>,
     /// The finalize has come since the last run, and the log does not have the lines yet.
     has_unlogged_lines: bool,
     /// The stuck letters that the length limit has dropped since the node last asked.
@@ -431,6 +433,8 @@ impl Queue {
     pub(super) fn send_waiting(&mut self, ctx: &mut Ctx<'_>) {
         let Some(dead) = &mut self.dead else { return };
         dead.holds = false;
+        dead.reservation
+            .take_if(|(_, until_ms)| *until_ms <= ctx.now_ms);
         for line in dead.lines.values_mut() {
             line.start_sweep(ctx.now_ms);
         }
@@ -451,6 +455,8 @@ impl Queue {
             let due = dead
                 .senders()
                 .filter(|(_, line)| line.due_at_ms() <= ctx.now_ms);
+            let due =
+                due.filter(|(state, _)| dead.reservation.is_none() || state.obstacles.is_empty());
             let due = due.filter_map(|(state, line)| Some((line.first_unsent()?, state, line)));
             let Some((place, state, line)) = due.min_by_key(|(place, ..)| *place) else {
                 break;

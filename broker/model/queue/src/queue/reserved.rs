@@ -103,6 +103,11 @@ impl Queue {
         if self.reserved.as_deref().is_some_and(is_taken) || self.ready.has_relocated(picks) {
             return None;
         }
+        if let Some(dead) = &mut self.dead
+            && !dead.reserve(job, picks, until_ms, ctx.now_ms)
+        {
+            return None;
+        }
         let ready = self.ready.take_picks(picks, overheads, &self.returns);
         let parked = picks.iter().filter_map(|pick| {
             let parked = self.parked.as_mut()?;
@@ -169,7 +174,11 @@ impl Queue {
             self.leave(hot, reason, ctx);
         }
         self.unreserve(|item| item.job == job, ctx);
-        self.dead.is_none() || self.remove_stuck(picks, reason, ctx)
+        let is_done = self.dead.is_none() || self.remove_stuck(picks, reason, ctx);
+        if is_done && let Some(dead) = &mut self.dead {
+            dead.unreserve(job);
+        }
+        is_done
     }
 
     /// Ends the reservations whose deadline is `now_ms` or earlier, and sets the timer for the others.

@@ -1,6 +1,8 @@
 //! Dead letters that meet an obstacle, and the pause before a planned change of leader.
 
-use leveret_queue::{Progress, TargetFilter};
+use leveret_queue::account::Reason;
+use leveret_queue::listing::Pick;
+use leveret_queue::{Location, Progress, TargetFilter};
 
 use super::*;
 
@@ -256,6 +258,31 @@ fn finalize_logs_why_the_earlier_letters_are_stuck() {
     assert_eq!(stuck(&sender), 4000);
     let depth = sender.node.machine.queue(Q).expect("there").depth();
     assert_eq!((depth.ready, depth.ready_bytes), (10, 160));
+}
+
+#[test]
+fn letter_that_a_job_has_reserved_is_not_retried() {
+    let mut sender = overflowing(3);
+    route(&mut sender, |_| Some(Obstacle::Unroutable));
+    let picks = [Pick {
+        seq: 2,
+        size: 8,
+        location: Location::NONE,
+        redelivered: false,
+    }];
+    let (reserved, effects) = sender
+        .node
+        .call(|m, now, s, e| m.reserve((Q, 7), &picks, now + 1000, now, s, e));
+    sender.take(effects);
+    assert_eq!(reserved, Some(vec![2]));
+    change_routes(&mut sender);
+    assert_eq!(route_for(&mut sender, 100, |_| None), 0);
+    let (is_done, effects) = sender
+        .node
+        .call(|m, now, s, e| m.remove_picks((Q, 7), &picks, Reason::Moved, now, s, e));
+    sender.take(effects);
+    route_for(&mut sender, 100, |_| None);
+    assert_eq!((is_done, sender.arrived), (true, vec![(Q, 0), (Q, 2)]));
 }
 
 #[test]

@@ -119,6 +119,28 @@ impl Dead {
         self.stuck_lines().any(|(_, line)| line.contains(seq))
     }
 
+    /// Keeps the stuck letters among `picks` for `job`, in place of its earlier ones. Returns `false`
+    /// if one is in flight, or another job has stuck letters.
+    pub fn reserve(&mut self, job: u64, picks: &[Pick], until_ms: u64, now_ms: u64) -> bool {
+        self.unreserve(job);
+        if !picks.iter().any(|pick| self.is_stuck(pick.seq)) {
+            return true;
+        }
+        if self
+            .reservation
+            .is_some_and(|(_, other_ms)| other_ms > now_ms)
+        {
+            return false;
+        }
+        // No further retry starts, so the letters in flight have come back at the job's next attempt.
+        self.reservation = Some((job, until_ms));
+        !picks.iter().any(|pick| self.in_flight.contains(pick.seq))
+    }
+
+    pub fn unreserve(&mut self, job: u64) {
+        self.reservation.take_if(|(holder, _)| *holder == job);
+    }
+
     pub fn list(&self, listing: &mut Listing) {
         let start = listing.seqs().start;
         for (state, line) in self.stuck_lines() {
@@ -279,6 +301,9 @@ impl Queue {
             .dead
             .as_ref()
             .filter(|_| is_bounded && self.has_length_limit())?;
+        if dead.reservation.is_some() {
+            return None;
+        }
         let overflowed = || {
             dead.stuck_lines().filter_map(|(state, line)| {
                 let waits = state.obstacles.iter().any(|each| each.is_own_delay());
