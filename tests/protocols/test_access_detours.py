@@ -260,6 +260,30 @@ def test_withdrawn_read_ends_only_the_reads_of_the_author(free, route):
     assert take(t, "given") == t.admin.basic_get("own")[2] == b"m"
 
 
+@pytest.mark.parametrize(
+    "kind, arguments, queue",
+    [("x-delayed-message", {"x-delayed-type": "fanout"}, "amq.delayed.own"), ("x-recent-history", {}, "amq.history.own")],
+)
+def test_withdrawn_read_covers_the_queue_of_an_exchange(free, kind, arguments, queue):
+    t = free
+    (channel := t.channel()).exchange_declare("own", kind, arguments=arguments)
+    channel.exchange_bind("own", "payroll")
+    withdraw(t)
+    publish(t.admin, "payroll", "k", **{"x-delay": 600_000})
+    with pytest.raises(Denied, match="through its binding from exchange 'payroll'"):
+        t.http("POST", f"/queues/%/{queue}/messages/search", {})
+
+
+def test_held_delivery_is_not_rejected_into_a_withdrawn_route(free):
+    t = free
+    (channel := confirming(t)).queue_declare("held", durable=True, arguments={"x-dead-letter-exchange": "payments"})
+    publish(channel, "", "held")
+    channel.basic_get("held")
+    withdraw(t)
+    until(lambda: count(t, "held") == 1, "the channel closes, and its delivery returns")
+    assert count(t, "bank") == 0
+
+
 def test_administrator_confirms_a_binding_by_making_it_again(free):
     t = free
     (channel := t.channel()).exchange_declare("own", "direct")

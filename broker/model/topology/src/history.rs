@@ -31,6 +31,11 @@ pub fn is_history_queue(name: &str) -> bool {
     name.starts_with(QUEUE_PREFIX)
 }
 
+/// The exchange whose history the queue with this name has.
+pub(crate) fn exchange_of_history(queue: &str) -> Option<&str> {
+    queue.strip_prefix(QUEUE_PREFIX)
+}
+
 impl Topology {
     /// The history queue of an exchange, if it has one.
     pub fn history_of(&self, vhost: &str, exchange: &str) -> Option<Arc<QueueInfo>> {

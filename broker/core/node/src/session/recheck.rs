@@ -7,7 +7,9 @@
 use std::borrow::BorrowMut;
 
 use leveret_auth::Revoked;
-use leveret_topology::{Actor, ExternalPermissions, Permission, Refusal, Resource, Topology};
+use leveret_topology::{
+    Actor, ExternalPermissions, Permission, QueueId, Refusal, Resource, Topology,
+};
 use rustc_hash::FxHashMap;
 
 use super::channels::each;
@@ -128,7 +130,7 @@ impl ClientSession {
     }
 
     /// The open channels that consume from a queue which the user may not read, or may not fill
-    /// with the connection's own bindings.
+    /// with the connection's own bindings, and those that could reject into a withdrawn route.
     pub(super) fn refused_consumers<C: BorrowMut<SessionChannel>>(
         &self,
         topology: &Topology,
@@ -143,6 +145,11 @@ impl ClientSession {
                 checked = checked
                     .and(topology.check_permission(actor, queue, Permission::Read))
                     .and(self.check_own_bindings(topology, actor, name));
+            }
+            // A reject would send a held delivery through the dead-letter route of its queue.
+            let held = channel.held_queues().into_iter();
+            for queue in held.filter_map(|id| topology.queue_by_id(QueueId(id))) {
+                checked = checked.and(topology.check_routes_from(actor, queue.resource(), None));
             }
             Some((channel.number(), checked.err()?))
         };

@@ -20,6 +20,7 @@ pub(crate) mod streams;
 mod tap;
 mod tx;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_host::blocking::run_blocking;
@@ -184,6 +185,13 @@ impl SessionChannel {
     pub(crate) fn read_names(&self) -> impl Iterator<Item = &str> {
         let queues = self.consumed_queues().map(|queue| queue.name.as_str());
         queues.chain(self.reply_to.iter().filter_map(|reply| reply.queue_name()))
+    }
+
+    /// The queues of its unacknowledged deliveries, including those of an open transaction.
+    pub(crate) fn held_queues(&self) -> BTreeSet<QueueId> {
+        let open = self.tags.iter().map(|(_, unacked)| unacked);
+        let all = self.tx.iter().flat_map(|tx| tx.unacked()).chain(open);
+        all.map(|unacked| unacked.queue).collect()
     }
 
     /// The number of unacknowledged deliveries, or 0 if a prefetch limit bounds them.

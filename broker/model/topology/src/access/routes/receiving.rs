@@ -4,6 +4,7 @@ use rustc_hash::FxHashSet;
 
 use super::Route;
 use crate::access::{Actor, Permission};
+use crate::history::exchange_of_history;
 use crate::model::{Destination, Name, Resource};
 use crate::refusal::Refusal;
 use crate::state::Topology;
@@ -28,6 +29,14 @@ impl Topology {
         while let Some(end) = pending.pop() {
             if matches!(end, Destination::Queue(_)) && visited.insert(default_exchange.clone()) {
                 pending.push(default_exchange.clone());
+            }
+            // The queue of a delayed or a recent-history exchange has that exchange's messages.
+            if let Destination::Queue(name) = &end
+                && let Some(queue) = vhost.queues.get(name)
+                && let Some(exchange) = queue.delayed_exchange().or(exchange_of_history(name))
+                && visited.insert(Destination::Exchange(exchange.into()))
+            {
+                pending.push(Destination::Exchange(exchange.into()));
             }
             let bindings = vhost.incoming.get(&end).into_iter();
             let bindings = bindings.flat_map(|incoming| incoming.iter());

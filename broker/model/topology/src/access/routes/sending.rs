@@ -320,7 +320,10 @@ impl Topology {
 
     /// Checks the actor's own routes on the way of any message that enters `resource`, or of any
     /// with the routing key `key`.
-    pub(crate) fn check_routes_from(
+    ///
+    /// # Errors
+    /// A 403 that names the route.
+    pub fn check_routes_from(
         &self,
         actor: &Actor<'_>,
         resource: Resource<'_>,
