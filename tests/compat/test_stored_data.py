@@ -298,7 +298,7 @@ def test_stuck_messages_of_release_0_7_0_outlast_the_finalize(unpack, version, f
     assert len(nodes.nodes) == 1 or equal_mirrors(nodes.nodes)
 
 
-@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0", "v9-0.6.0", "v10-0.7.0"])
+@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0", "v9-0.6.0", "v10-0.7.0", "v11"])
 def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path, version):
     binary, file = pytestconfig.getoption("--binary"), tmp_path / "backup"
     expected = json.loads((DATA / version / "standalone-stopped.json").read_text())

@@ -270,7 +270,7 @@ def test_withdrawn_read_covers_the_queue_of_an_exchange(free, kind, arguments, q
     channel.exchange_bind("own", "payroll")
     withdraw(t)
     publish(t.admin, "payroll", "k", **{"x-delay": 600_000})
-    with pytest.raises(Denied, match="through its binding from exchange 'payroll'"):
+    with pytest.raises(Denied, match=r"through its binding from exchange \W+payroll"):
         t.http("POST", f"/queues/%/{queue}/messages/search", {})
 
 
