@@ -79,6 +79,10 @@ pub(super) struct Consumer {
     pub(super) next: u64,
     /// The earlier value of `next`, from a reattach to the same leader until the next delivery.
     pub(super) next_before_reconnect: Option<u64>,
+    /// The last delivery in `held` that a transaction settles. The client has it and all earlier ones.
+    pub(super) last_written: u64,
+    /// How many of the messages in the last reattach the client is known to have.
+    pub(super) written_claims: usize,
 }
 
 impl Consumer {

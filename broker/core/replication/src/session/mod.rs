@@ -389,6 +389,8 @@ impl Session {
             exceeded_ms: None,
             next: 1,
             next_before_reconnect: None,
+            last_written: 0,
+            written_claims: 0,
         };
         let attach = consumer.attach(key);
         if let Some(cell) = inner.consumers.get_mut(index) {

@@ -134,6 +134,10 @@ impl Session {
                     }
                 }
             }
+            consumer.written_claims = (consumer.held.iter())
+                .take_while(|(delivery, _)| *delivery <= consumer.last_written)
+                .filter(|(_, message)| message.number.is_some())
+                .count();
             let expected = consumer.next_before_reconnect.unwrap_or(consumer.next);
             consumer.next_before_reconnect = (before == Some(next)).then_some(expected);
             consumer.next = number + 1;

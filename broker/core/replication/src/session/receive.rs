@@ -75,8 +75,11 @@ impl Session {
             }
             FromLeader::Renumbered { key, numbers } => {
                 if let Some(consumer) = inner.consumer(key) {
-                    // The leader sends the numbers only if the consumer has lost a message.
-                    consumer.spec.link.mark_redelivered();
+                    // A transaction's own settles look like losses, but concern no unwritten delivery.
+                    let mut maybe_unwritten = numbers.iter().skip(consumer.written_claims);
+                    if maybe_unwritten.any(Option::is_none) {
+                        consumer.spec.link.mark_redelivered();
+                    }
                     // The reattach numbered the unacked messages from 1. Some may have been settled
                     // since.
                     let mut settled = numbers.iter().filter(|number| number.is_none()).count();

@@ -691,4 +691,27 @@ fn deliveries_are_marked_if_the_lease_expires_before_the_next_leader() {
     }
 }
 
+#[test]
+fn settles_of_a_transaction_do_not_mark_later_deliveries() {
+    let kept = std::num::NonZeroU64::new(1);
+    for (numbers, marks) in [(vec![None, kept], 0), (vec![None, None], 1)] {
+        let (session, sent) = with_leader();
+        begin_period(&sent, 1000);
+        let link = Arc::new(Unlimited::default());
+        let slot = consumes_as(&session, &sent, ConsumerSpec::new(link.clone(), 1));
+        delivers(&session, slot, (1, 11), 10);
+        delivers(&session, slot, (2, 12), 10);
+        let id = leveret_queue::transaction::TransactionId {
+            session: SessionId::LEADER,
+            number: 1,
+        };
+        let action = crate::protocol::StepAction::Fence;
+        session.submit_step(id, action, &[ack(slot, 1)], &Slot::new());
+        reconnect(&session);
+        let key = slot.key();
+        session.receive(LEADER, FromLeader::Renumbered { key, numbers });
+        assert_eq!(link.marks.load(Ordering::Relaxed), marks);
+    }
+}
+
 mod open_batches;

@@ -37,6 +37,7 @@ impl SessionState {
             for number in first..first.saturating_add(count.into()) {
                 let held = consumer.held.get(number)?;
                 add(ranges, single(held.number?.get(), held.seq, cause));
+                consumer.last_written = consumer.last_written.max(number);
             }
         }
         Some(found)
