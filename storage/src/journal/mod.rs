@@ -404,6 +404,14 @@ impl Journal {
         }
     }
 
+    /// Checks that the journal still takes records.
+    ///
+    /// # Errors
+    /// The journal is poisoned or closed.
+    pub fn check_open(&self) -> Result<(), AppendError> {
+        self.shared.tail.lock().check()
+    }
+
     /// The exclusive end of the appended records.
     pub fn end(&self) -> Location {
         self.shared.tail.lock().end()

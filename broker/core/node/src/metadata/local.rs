@@ -53,6 +53,9 @@ impl MetadataLog {
         let mut follow_up = FollowUp::default();
         let now_ms = self.base.now_ms();
         let mut metadata = self.base.topology.lock_metadata();
+        // Later replies would rely on a change that is applied and cannot be journaled.
+        let journal = self.base.store.journal();
+        journal.check_open().map_err(internal_error)?;
         let index = metadata.next_index;
         let mut topology = self.base.topology.write();
         check(&topology)?;

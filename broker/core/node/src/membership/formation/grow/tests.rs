@@ -401,3 +401,15 @@ fn listed_node_converts_only_when_all_others_are_empty() {
         waits(Waiting::OtherList(vec![c.clone()]))
     );
 }
+
+/// The conversion closes the journal while the node still answers requests.
+#[test]
+fn command_after_the_close_of_the_journal_changes_nothing() {
+    let node = filled(&SimDisk::new(), 0, 4);
+    node.store().journal().close();
+    let definitions = br#"{"vhosts": [{"name": "late"}]}"#;
+    for _ in 0..2 {
+        assert!(node.definitions().import(definitions, None, None).is_err());
+        assert!(node.topology().vhost("late").is_none());
+    }
+}
