@@ -56,7 +56,7 @@ impl Queues {
     /// Asks a replicated queue's leader to delete it.
     ///
     /// The answer is `Purged` once the queue is deleted, or `Counts` if a condition does not hold.
-    /// Without a condition, `Counts` says that no dead letter is on its way, and the caller proposes
+    /// Without a condition, `Counts` says that no dead letter is pending, and the caller proposes
     /// the delete.
     pub(crate) fn delete_for(
         self: &Arc<Self>,

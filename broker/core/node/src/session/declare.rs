@@ -641,7 +641,7 @@ impl ClientSession {
             && !self.asked.was_asked(Question::Counts);
         let messages = if is_conditional || keeps_letters {
             // The queue's leader checks the conditions and deletes, so that no publish or consumer
-            // comes in between. Only it knows whether dead letters are on their way.
+            // comes in between. Only it knows whether dead letters are pending.
             let decided = self.ask(Question::Delete, |parts, reply| {
                 parts
                     .queues

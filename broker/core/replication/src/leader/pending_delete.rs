@@ -7,7 +7,7 @@
 //! leader elected in the meantime blocks the queue too. From a client's delete on, the queue refuses
 //! publishes.
 //!
-//! A client's delete also gets here if the queue has dead letters on their way. The leader removes
+//! A client's delete also gets here if the queue has pending dead letters. The leader removes
 //! all else, commits that, and then requests that the queue becomes an ending queue. The log has no
 //! decision in this case: the client's node repeats the request to the next leader.
 
@@ -190,7 +190,7 @@ impl ReplicatedGroup {
         self.log_delete(leading, id, now_ms);
     }
 
-    /// Begins the delete of a queue that has dead letters on their way.
+    /// Begins the delete of a queue that has pending dead letters.
     fn delete_except_letters(
         &self,
         leading: &mut LeaderState,

@@ -37,7 +37,7 @@ impl Schedule {
         self.returned_bytes += body_bytes;
     }
 
-    /// Whether messages that were given back may still be on their way here.
+    /// Whether messages that were given back may still be in flight to this shovel.
     pub fn is_recent(&self) -> bool {
         self.returned < self.given
             && self

@@ -42,7 +42,7 @@ impl Machine {
             .unwrap_or(false)
     }
 
-    /// Deletes all of a queue but the dead letters on their way, and cancels its consumers. The
+    /// Deletes all of a queue but its pending dead letters, and cancels its consumers. The
     /// caller then makes it an ending queue. Returns the number of the ready and the stuck messages
     /// that it has removed.
     pub fn delete_except_letters(

@@ -7,7 +7,7 @@
 //!   and takes a reserved name, so that its own can be declared again.
 //! - Such a queue of a stored session ends with that session, in the same way. It stays durable.
 //! - So does an expired or auto-delete queue whose dead letters stay stuck, and a queue that is
-//!   deleted while dead letters are on their way.
+//!   deleted while dead letters are pending.
 //! - The delay queue of an auto-delete exchange ends with the exchange's last binding, and any delay
 //!   queue with a delete of its exchange that has `if-unused`. So does that of a non-durable
 //!   exchange with a restart. Its deletion takes the exchange along, unless a declare or a new

@@ -1,4 +1,4 @@
-//! The explicit delete of a queue whose dead letters are on their way.
+//! The explicit delete of a queue whose dead letters are pending.
 //!
 //! The delete takes everything else out of the queue at once. The node then makes it an ending
 //! queue, which is deleted when its last letter has arrived. A letter that gets stuck later stays,

@@ -73,7 +73,7 @@ impl RouteIndex {
         }
     }
 
-    /// Builds the index of `vhost` anew.
+    /// Rebuilds the index of `vhost`.
     #[cfg(test)]
     pub fn of(vhost: &crate::VHost) -> RouteIndex {
         let mut index = RouteIndex::default();

@@ -19,7 +19,7 @@ use crate::state::{ExchangeEntry, Topology, VHost};
 /// The steps of following one route.
 const STEPS: usize = 16;
 
-/// The routing keys of a message on its way.
+/// The routing keys of a message that is being routed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Keys<'a> {
     Unknown,
