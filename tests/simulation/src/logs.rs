@@ -22,7 +22,7 @@ const NAME_CHARS: usize = 80;
 pub(crate) const CANCELLED_MOVE: &str = "recovery: a move is cancelled";
 
 thread_local! {
-    /// The node on which each shovel or link started last, by the fields of its log line.
+    /// The node on which each shovel or link last started or stopped, by the fields that name it.
     static MOVER_NODES: RefCell<BTreeMap<String, usize>> = const { RefCell::new(BTreeMap::new()) };
     static MOVER_MOVES_MS: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
     /// The node and the group field of each replica that has received a snapshot.
@@ -81,14 +81,18 @@ fn record_snapshot(fields: &str) {
     FILLED.with_borrow_mut(|all| all.insert((Process::current().machine, group.to_owned())));
 }
 
-/// The times at which a shovel or link started on another node than before.
+/// The times at which a shovel or link changed its node.
 pub(crate) fn mover_moves_ms() -> Vec<u64> {
     MOVER_MOVES_MS.with_borrow(Vec::clone)
 }
 
-fn record_mover_start(fields: &str) {
+/// Records a start or a stop. Two nodes run a mover during a partition, so the node that started
+/// it last need not be the one that still runs it.
+fn record_mover(fields: &str) {
     let node = Process::current().machine;
-    let before = MOVER_NODES.with_borrow_mut(|nodes| nodes.insert(fields.to_owned(), node));
+    let is_name = |field: &&str| !field.starts_with("source=") && !field.starts_with("uri=");
+    let name = String::from_iter(fields.split_whitespace().take_while(is_name));
+    let before = MOVER_NODES.with_borrow_mut(|nodes| nodes.insert(name, node));
     if before.is_some_and(|before| before != node) {
         MOVER_MOVES_MS.with_borrow_mut(|moves| moves.push(kernel::now_ms()));
     }
@@ -132,8 +136,10 @@ impl Subscriber for Logs {
             let name = clause.chars().filter(|c| !c.is_ascii_digit());
             let name: String = name.take(NAME_CHARS).collect();
             trace::reached(&format!("log: {}", name.trim_end()));
-            if matches!(clause, "shovel started" | "federation link started") {
-                record_mover_start(&line.fields);
+            if let Some(("shovel" | "federation link", "started" | "stopped")) =
+                clause.rsplit_once(' ')
+            {
+                record_mover(&line.fields);
             }
             if clause == "member of the cluster" {
                 record_member_start();

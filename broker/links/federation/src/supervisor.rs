@@ -178,6 +178,13 @@ impl Supervisor {
             self.running.insert(spec.key.clone(), running);
         }
         for (key, (link, task)) in before {
+            tracing::info!(
+                vhost = key.vhost.as_str(),
+                kind = key.kind,
+                name = key.name.as_str(),
+                upstream = key.upstream,
+                "federation link stopped"
+            );
             let is_queue = matches!(link.spec.downstream, Downstream::Queue(_));
             if is_queue && self.plan.contains_key(&key) {
                 link.is_retired.send_replace(true);

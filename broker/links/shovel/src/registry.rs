@@ -31,6 +31,11 @@ impl Drop for Running {
     }
 }
 
+fn stop(((vhost, name), running): (Key, Running)) {
+    drop(running);
+    tracing::info!(vhost = &*vhost, name = &*name, "shovel stopped");
+}
+
 /// The registry of the shovels running on this node.
 #[derive(Default)]
 pub struct Shovels {
@@ -53,7 +58,9 @@ impl Shovels {
         mut start: impl FnMut(Key, Value) -> Running,
     ) {
         let mut running = self.running.lock();
-        running.retain(|key, running| wanted.get(key) == Some(&running.value));
+        running
+            .extract_if(.., |key, running| wanted.get(key) != Some(&running.value))
+            .for_each(stop);
         for (key, value) in wanted {
             running
                 .entry(key.clone())
@@ -70,7 +77,7 @@ impl Shovels {
     ) {
         let mut running = self.running.lock();
         if running.get(&key).map(|it| &it.value) != wanted.as_ref() {
-            running.remove(&key);
+            running.remove_entry(&key).into_iter().for_each(stop);
             running.extend(wanted.map(|value| (key.clone(), start(key, value))));
         }
     }
