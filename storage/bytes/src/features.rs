@@ -155,7 +155,7 @@ features! {
         RabbitMqPolicyPatterns = 10,
         /// An ending queue follows the policies of its former name, and counts towards no limit.
         EndedQueuePolicies = 11,
-        /// A queue's leader decides on every delete, and lets dead letters on their way arrive.
+        /// A queue's leader decides on every delete, and lets pending dead letters arrive.
         ForwardingDeletes = 11,
         /// The message tools select stuck messages by their cause, also in all queues at once.
         StuckTools = 11,

@@ -44,7 +44,7 @@ pub(crate) async fn run_tool(
     std::fs::write(&path, file).expect("a temporary file");
     let command = leveret_backup::commands()
         .into_iter()
-        .find(|it| it.get_name() == name);
+        .find(|command| command.get_name() == name);
     let matches = command
         .expect("a command")
         .get_matches_from([words, &["--quiet", &path]].concat());

@@ -99,7 +99,8 @@ impl Table {
             if !has_any {
                 continue;
             }
-            let (source, query) = ((VHOSTS[0], &*queue.name), json!({"limit": 1000}));
+            let source = (VHOSTS[0], &*queue.name);
+            let query = json!({"limit": 1000});
             let page = message_tool(&self.world, ENTRY, source, tool, query).await;
             let page = page.unwrap_or_else(|error| trace::fail("a search fails", error));
             let shown = page["messages"].as_array().expect("a list");

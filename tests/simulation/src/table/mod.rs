@@ -232,7 +232,9 @@ impl Table {
             wrong.extend(self.judge(client.cell, &outcome));
         }
         if !wrong.is_empty() {
-            let (run, count, cells) = (self.run, wrong.len(), wrong.concat());
+            let run = self.run;
+            let count = wrong.len();
+            let cells = wrong.concat();
             let detail = format_args!("{run}: {count} cells. Add --cell NAME to run one.{cells}");
             trace::fail("a cell of the table differs from the model", detail);
         }

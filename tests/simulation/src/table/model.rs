@@ -159,7 +159,8 @@ pub(super) fn outcomes(run: Run, cell: Cell, has_changed_leader: bool) -> Vec<Ou
             && cell.state == State::Unacked
             && !run.keeps_connections()
         {
-            let (life, reply) = (Life::Ended, Reply::Refused);
+            let life = Life::Ended;
+            let reply = Reply::Refused;
             queues.push(Queue {
                 life,
                 reply,
@@ -508,7 +509,8 @@ impl Queue {
                     |message: &&Message| message.place == Stuck && message.death.is_some();
                 let found = self.count(&waiting) + self.count(&[Reserved]);
                 let letters = self.messages.iter().filter(is_letter).count();
-                let (unacked, jobs) = (self.count(&[Unacked]), self.has_had_job.into());
+                let unacked = self.count(&[Unacked]);
+                let jobs = self.has_had_job.into();
                 self.reply = Reply::Read([found, letters, unacked, found + unacked, jobs]);
             }
             // A replay needs an origin, and room in it.

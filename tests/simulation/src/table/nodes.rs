@@ -72,7 +72,8 @@ impl Table {
         priority: u8,
         keys: &Value,
     ) {
-        let (keys, priority) = (keys.to_string(), priority.to_string());
+        let keys = keys.to_string();
+        let priority = priority.to_string();
         let options = ["-p", vhost, "--apply-to", "queues", "--priority", &priority];
         let words = [&["set_policy", name, pattern, &keys], &options[..]].concat();
         self.ctl(&words).await;
@@ -183,7 +184,8 @@ impl Table {
     }
 
     pub(super) async fn hand_over(&self) {
-        let (world, nodes) = (&self.world, self.running());
+        let world = &self.world;
+        let nodes = self.running();
         world.note(format_args!("handover: {}", self.run.handover.name()));
         match self.run.handover {
             Handover::None => {}

@@ -73,7 +73,8 @@ impl CellClient<'_> {
     }
 
     async fn operate(&self, connection: Option<Client>) {
-        let (table, cell) = (self.table, self.cell);
+        let table = self.table;
+        let cell = self.cell;
         let parked = json!({"queue": "parked"});
         if let Some(mut client) = connection {
             if cell.state == State::Pending && cell.operation.is_amqp_method() {
@@ -124,7 +125,8 @@ impl CellClient<'_> {
     }
 
     async fn send(&self, client: &mut Client) -> Result<Reply, Closed> {
-        let (cell, queue) = (self.cell, short(self.cell.queue()));
+        let cell = self.cell;
+        let queue = short(self.cell.queue());
         let is_exchange = cell.state.is_in_delay_queue();
         let reply = match cell.operation {
             Operation::Purge => {
@@ -135,7 +137,8 @@ impl CellClient<'_> {
                 client.call(purge).await?
             }
             Operation::AutoDelete if is_exchange => {
-                let (queue, exchange) = (short("target"), short(cell));
+                let queue = short("target");
+                let exchange = short(cell);
                 let bind = QueueBind {
                     queue: queue.clone(),
                     exchange: exchange.clone(),

@@ -87,7 +87,8 @@ impl CellClient<'_> {
     }
 
     async fn try_enter_state(&self) -> Result<(), Closed> {
-        let (table, cell) = (self.table, self.cell);
+        let table = self.table;
+        let cell = self.cell;
         if matches!(cell.state, State::OpenPublish | State::Committing) {
             let mut client = table.connect(cell.vhost()).await?;
             self.declare(&mut client).await?;
@@ -150,7 +151,8 @@ impl CellClient<'_> {
                     "dest-uri": format!("amqp:///{}", cell.vhost()), "dest-exchange": "amq.direct",
                     "src-predeclared": true, "src-prefetch-count": NUMBERS.len(), "reconnect-delay": 1,
                 });
-                let (name, shovel) = (cell.to_string(), shovel.to_string());
+                let name = cell.to_string();
+                let shovel = shovel.to_string();
                 let words = [
                     "set_parameter",
                     "-p",
@@ -166,7 +168,8 @@ impl CellClient<'_> {
     }
 
     async fn declare(&self, client: &mut Client) -> Result<(), Closed> {
-        let (cell, mut arguments) = (self.cell, FieldTable::new());
+        let cell = self.cell;
+        let mut arguments = FieldTable::new();
         let auto_delete = cell.operation == Operation::AutoDelete;
         if cell.state.is_in_delay_queue() {
             arguments.insert("x-delayed-type", "direct");
@@ -201,7 +204,9 @@ impl CellClient<'_> {
     }
 
     async fn fill(&self, client: &mut Client) -> Result<(), Closed> {
-        let (cell, mut properties, mut numbers) = (self.cell, persistent(), NUMBERS.to_vec());
+        let cell = self.cell;
+        let mut properties = persistent();
+        let mut numbers = NUMBERS.to_vec();
         let mut method = BasicPublish {
             routing_key: short(cell),
             mandatory: true,
@@ -371,7 +376,8 @@ impl CellClient<'_> {
 
     /// Ends the consumer, the shovel or the pause, or gives the due messages a queue.
     pub(super) async fn release(&self) {
-        let (table, cell) = (self.table, self.cell);
+        let table = self.table;
+        let cell = self.cell;
         self.holder.take();
         if cell.operation == Operation::DeleteVhost {
             return;

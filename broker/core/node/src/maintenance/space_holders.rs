@@ -51,7 +51,8 @@ impl SpaceHolders {
         if now < due {
             return;
         }
-        let (stuck, sessions) = (self.stuck_messages(), self.absent_sessions());
+        let stuck = self.stuck_messages();
+        let sessions = self.absent_sessions();
         for Holding {
             messages,
             queues,
@@ -76,7 +77,8 @@ impl SpaceHolders {
             largest: (queue, _),
         } in &sessions
         {
-            let (vhost, name) = (shell_word(&queue.vhost), shell_word(&queue.name));
+            let vhost = shell_word(&queue.vhost);
+            let name = shell_word(&queue.name);
             tracing::warn!(
                 vhost = queue.vhost.as_str(),
                 messages,

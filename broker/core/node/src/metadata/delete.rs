@@ -41,7 +41,8 @@ impl MetadataLog {
         else {
             return Ok((0, self.unsynced_change()));
         };
-        let (now_ms, mut follow_up) = (self.base.now_ms(), FollowUp::default());
+        let now_ms = self.base.now_ms();
+        let mut follow_up = FollowUp::default();
         let may_keep_letters = ClusterFeature::KeptMessages.is_on(&self.base);
         let mut messages = 0;
         let mut is_marked = false;
@@ -59,7 +60,7 @@ impl MetadataLog {
                     if delete.keeps_letters {
                         messages = machine.delete_except_letters(id, now_ms, store, effects);
                     } else if may_keep_letters
-                        && machine.has_letters_on_their_way(id, now_ms, store, effects)
+                        && machine.has_pending_letters(id, now_ms, store, effects)
                     {
                         has_letters = true;
                         return Err(Refusal::precondition("the queue has dead letters"));

@@ -127,7 +127,9 @@ pub(super) fn letter_properties(raw: &[u8], headers: &FieldTable, wall_ms: u64) 
 /// first. Returns how many of the first entries the broker has written since a client published the
 /// message.
 pub(super) fn add_death(headers: &mut FieldTable, dying: Dying<'_>, wall_ms: u64) -> u8 {
-    let (exchange, routing_key, raw) = (dying.exchange, dying.routing_key, dying.properties);
+    let exchange = dying.exchange;
+    let routing_key = dying.routing_key;
+    let raw = dying.properties;
     let queue = dying.queue.as_bytes();
     let reason = dying.reason.as_str().as_bytes();
     let mut entries = without_repeats(deaths(headers));

@@ -174,8 +174,9 @@ impl ReplicatedGroup {
         if if_empty && ready > 0 || if_unused && consumers > 0 {
             return self.answer_read(leading, session, counts(ready, consumers));
         }
-        let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-        if machine.has_letters_on_their_way(id, now_ms, &*self.store, effects) {
+        let machine = &mut leading.machine;
+        let effects = &mut leading.effects;
+        if machine.has_pending_letters(id, now_ms, &*self.store, effects) {
             machine.set_conditional_delete(id, is_conditional);
             return self.delete_except_letters(leading, requester, id, now_ms);
         }
@@ -199,7 +200,8 @@ impl ReplicatedGroup {
         now_ms: u64,
     ) {
         leading.forget_consumers(id);
-        let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+        let machine = &mut leading.machine;
+        let effects = &mut leading.effects;
         let messages = machine.delete_except_letters(id, now_ms, &*self.store, effects);
         let pending = PendingDelete {
             cause: Cause::Accepted,

@@ -125,7 +125,8 @@ mod tests {
 
     /// The seconds between the give-backs of ten messages, of which `returning` come again.
     fn pauses(returning: usize) -> Vec<u64> {
-        let (mut schedule, mut now) = (Schedule::default(), Instant::now());
+        let mut schedule = Schedule::default();
+        let mut now = Instant::now();
         Vec::from_iter((0..7).map(|_| {
             let start = now;
             while !schedule.is_due(10, now) {
@@ -145,7 +146,8 @@ mod tests {
 
     #[test]
     fn growing_backlog_is_given_back_when_it_has_doubled() {
-        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        let mut schedule = Schedule::default();
+        let now = Instant::now();
         let mut redelivered = 0;
         for waiting in 1..=1_000_000 {
             if schedule.is_due(waiting, now) {

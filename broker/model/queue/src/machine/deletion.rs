@@ -31,14 +31,14 @@ impl Machine {
 
     /// Whether deleting the queue now would lose dead letters that are in flight, are due, or wait
     /// only for an unavailable target.
-    pub fn has_letters_on_their_way(
+    pub fn has_pending_letters(
         &mut self,
         id: QueueId,
         now_ms: u64,
         store: &dyn Store,
         effects: &mut Effects,
     ) -> bool {
-        self.with(id, now_ms, store, effects, Queue::has_letters_on_their_way)
+        self.with(id, now_ms, store, effects, Queue::has_pending_letters)
             .unwrap_or(false)
     }
 
@@ -55,7 +55,7 @@ impl Machine {
         let is_replicated = self.lead != Lead::Local;
         self.with(id, now_ms, store, effects, |queue, ctx| {
             queue.delete_consumers(is_replicated, ctx);
-            queue.keep_only_letters_on_their_way(ctx)
+            queue.keep_only_pending_letters(ctx)
         })
         .unwrap_or(0)
     }

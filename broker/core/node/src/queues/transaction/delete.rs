@@ -115,7 +115,8 @@ impl ConditionalDelete {
 
     /// The groups that have a majority, and whether they include all that can have an outbox.
     fn homes(&self) -> (Vec<GroupId>, bool) {
-        let (mut groups, mut is_complete) = (Vec::new(), true);
+        let mut groups = Vec::new();
+        let mut is_complete = true;
         let topology = self.queues.base.topology();
         let members = (self.queues.cluster().into_iter()).flat_map(|own| own.groups.all_groups());
         for group in members.map(|member| member.group.id()) {

@@ -27,8 +27,8 @@ impl Queue {
         obstructed.map(|(_, line)| line.len()).sum()
     }
 
-    /// See [`crate::Machine::has_letters_on_their_way`].
-    pub fn has_letters_on_their_way(&mut self, ctx: &mut Ctx<'_>) -> bool {
+    /// See [`crate::Machine::has_pending_letters`].
+    pub fn has_pending_letters(&mut self, ctx: &mut Ctx<'_>) -> bool {
         if self.settings.is_held() {
             // A restore sends no letter, and its backup still has them all.
             return false;
@@ -40,7 +40,7 @@ impl Queue {
 
     /// Removes the ready messages and the obstructed letters, and returns their number. The queue
     /// must have no consumers.
-    pub fn keep_only_letters_on_their_way(&mut self, ctx: &mut Ctx<'_>) -> u64 {
+    pub fn keep_only_pending_letters(&mut self, ctx: &mut Ctx<'_>) -> u64 {
         if let Err(error) = self.take_due_letters(ctx) {
             ctx.effects.failure.get_or_insert(error);
         }

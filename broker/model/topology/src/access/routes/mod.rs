@@ -272,7 +272,8 @@ impl Topology {
     pub fn takes_binding_over(&self, actor: &Actor<'_>, bind: &crate::ChangeBinding) -> bool {
         let vhost = self.vhost(&bind.vhost);
         let vhost = vhost.filter(|vhost| ClusterFeature::RouteAuthors.is_in(vhost.version));
-        let Some((vhost, binding)) = vhost.and_then(|it| Some((it, it.binding(&bind.id())?)))
+        let Some((vhost, binding)) =
+            vhost.and_then(|vhost| Some((vhost, vhost.binding(&bind.id())?)))
         else {
             return false;
         };

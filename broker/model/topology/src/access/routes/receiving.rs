@@ -18,7 +18,8 @@ impl Topology {
         resource: Resource<'_>,
     ) -> Result<(), Refusal> {
         let vhost = self.vhost(resource.vhost);
-        let Some(vhost) = vhost.filter(|it| it.may_refuse_routes(actor, Permission::Read)) else {
+        let vhost = vhost.filter(|vhost| vhost.may_refuse_routes(actor, Permission::Read));
+        let Some(vhost) = vhost else {
             return Ok(());
         };
         let mut pending = vec![Destination::from(resource)];

@@ -126,7 +126,9 @@ impl<'a> Search<'a> {
 
     /// Checks the step of a message on `route`, which `next` ends, and goes on from there.
     fn follow(&mut self, route: &Route<'_>, next: Visit<'a>) -> Result<(), Interruption> {
-        let (topology, vhost, actor) = (self.topology, self.vhost, self.actor);
+        let topology = self.topology;
+        let vhost = self.vhost;
+        let actor = self.actor;
         let is_own = route.is_by(actor);
         let mut steps = STEPS;
         let mut checked = Ok(());
@@ -254,11 +256,16 @@ impl<'a> Search<'a> {
         visit: &Visit<'a>,
         exchange: &ExchangeEntry,
     ) -> Result<(), Interruption> {
-        let (topology, vhost, actor) = (self.topology, self.vhost, self.actor);
+        let topology = self.topology;
+        let vhost = self.vhost;
+        let actor = self.actor;
         let foreseen = self.targets(visit, exchange, &exchange.matcher)?;
         let is_surely_routed = foreseen.as_ref().is_some_and(|targets| !targets.is_empty());
         let mut targets = foreseen.unwrap_or_else(|| {
-            let destinations = exchange.bindings.iter().map(|it| &it.0.id.destination);
+            let destinations = exchange
+                .bindings
+                .iter()
+                .map(|binding| &binding.0.id.destination);
             destinations.filter_map(|to| vhost.target(to)).collect()
         });
         targets.sort_unstable();
