@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_amqp_codec::method::{BasicAck, QueueDeclare};
+use leveret_amqp_codec::{Method, encode};
 use leveret_config::Config;
 use leveret_node::Node;
-use leveret_protocol::method::{BasicAck, QueueDeclare};
-use leveret_protocol::{Method, encode};
 use leveret_storage::disk::sim::{Fault, SimDisk};
 
 use crate::wire::{Wire, declare, publish};

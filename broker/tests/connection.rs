@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX};
-use leveret_config::{Config, Mechanism};
-use leveret_node::outbox::{CloseCause, Event};
-use leveret_node::session::{Lifecycle, Peer, ProtocolConnection, Reading};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicAck, BasicCancel, BasicConsume, BasicNack, ChannelClose, ChannelCloseOk, ChannelOpen,
     ConnectionClose, QueueBind, QueueDeclare, QueueDelete, TxCommit, TxSelect,
 };
-use leveret_protocol::{Method, encode};
+use leveret_amqp_codec::{Method, encode};
+use leveret_config::{Config, Mechanism};
+use leveret_node::outbox::{CloseCause, Event};
+use leveret_node::session::{Lifecycle, Peer, ProtocolConnection, Reading};
 
 use crate::wire;
 use crate::wire::{Came, Wire, consume, declare, get, handshake, node, publish, short};
@@ -476,7 +476,7 @@ fn cancel_notification_follows_the_reply() {
 /// Long work would delay the other tasks of the worker.
 #[test]
 fn wide_fanout_is_processed_in_slices() {
-    use leveret_protocol::method::{BasicPublish, QueueBind};
+    use leveret_amqp_codec::method::{BasicPublish, QueueBind};
     const MESSAGES: usize = 100;
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
@@ -538,7 +538,7 @@ fn a_full_queue_refuses_as_rabbitmq_does() {
     wire.until("the answers", |w| w.output_len() == 0);
     let methods: Vec<_> = wire.came().into_iter().map(|c| c.method).collect();
     let ack = |delivery_tag| {
-        Method::BasicAck(leveret_protocol::method::BasicAck {
+        Method::BasicAck(leveret_amqp_codec::method::BasicAck {
             delivery_tag,
             multiple: false,
         })

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{BasicAck, BasicReject, QueueDeclare, TxCommit, TxSelect};
 use leveret_config::Limit;
 use leveret_node::{Node, Submission};
-use leveret_protocol::Method;
-use leveret_protocol::method::{BasicAck, BasicReject, QueueDeclare, TxCommit, TxSelect};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, EntryBuilder, Location, Message, NewMessage, Store};
 use leveret_replication::BodyStore;

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret_config::Config;
-use leveret_node::Node;
-use leveret_protocol::Method;
-use leveret_protocol::method::{
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{
     BasicAck, ChannelOpen, ConfirmSelect, QueueDeclare, TxCommit, TxRollback, TxSelect,
 };
+use leveret_config::Config;
+use leveret_node::Node;
 use leveret_storage::disk::sim::{Fault, SimDisk};
 
 use crate::wire;

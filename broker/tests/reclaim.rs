@@ -5,10 +5,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use leveret_amqp_codec::encode::put_method;
+use leveret_amqp_codec::method::{BasicAck, BasicPublish, QueueBind, QueueDeclare, QueuePurge};
 use leveret_config::Config;
 use leveret_node::Node;
-use leveret_protocol::encode::put_method;
-use leveret_protocol::method::{BasicAck, BasicPublish, QueueBind, QueueDeclare, QueuePurge};
 
 use crate::wire::{Wire, declare, get, put_frame, short};
 
@@ -89,7 +89,7 @@ impl Client {
         let mut wire = Wire::open(node);
         wire.open_channel(1);
         while let Some(came) = wire.get(1, "q") {
-            let leveret_protocol::Method::BasicGetOk(ok) = came.method else {
+            let leveret_amqp_codec::Method::BasicGetOk(ok) = came.method else {
                 unreachable!()
             };
             if !kept.contains(&number(&came.body)) {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_amqp_codec::ReplyCode::{AccessRefused, NotAllowed, NotFound, PreconditionFailed};
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue, ReplyCode};
 use leveret_config::Config;
 use leveret_node::Node;
 use leveret_node::session::{
     BindingSpec, ClientSession, Content, Credentials, Encoder, ExchangeSpec, Fault, Negotiated,
     Outgoing, Peer, Publish, QueueSpec, SessionChannel, Subscribe, generations,
 };
-use leveret_protocol::ReplyCode::{AccessRefused, NotAllowed, NotFound, PreconditionFailed};
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue, ReplyCode};
 use leveret_queue::Settle;
 use leveret_topology::{Command, Destination, SetPermissions, SetTopicPermissions, SetUserLimits};
 use tempfile::TempDir;

@@ -6,8 +6,8 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use leveret::server::serve_stream;
-use leveret_protocol::encode;
-use leveret_protocol::method::{ChannelOpen, ConnectionClose, QueueDeclare};
+use leveret_amqp_codec::encode;
+use leveret_amqp_codec::method::{ChannelOpen, ConnectionClose, QueueDeclare};
 use tokio::io::AsyncWriteExt;
 
 use crate::wire::{Wire, declare, get, handshake, handshake_with, node, peer, publish};

@@ -3,9 +3,9 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group};
-use leveret_protocol::encode::{Deliver, put_ack, put_content};
-use leveret_protocol::method::{BasicPublish, Method, split_method};
-use leveret_protocol::{BasicPublishRef, ContentHeaderRef, ShortStr, encode, parse_frame};
+use leveret_amqp_codec::encode::{Deliver, put_ack, put_content};
+use leveret_amqp_codec::method::{BasicPublish, Method, split_method};
+use leveret_amqp_codec::{BasicPublishRef, ContentHeaderRef, ShortStr, encode, parse_frame};
 
 const FRAME_MAX: u32 = 131_072;
 /// delivery_mode 2: the flag, and its octet.

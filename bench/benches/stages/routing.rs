@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group};
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 use leveret_topology::{
     Arguments, ChangeBinding, Command, DeclareExchange, DeclareQueue, DefaultContent, Destination,
     Key, MessageAttributes, Name, NoAttributes, Publication, Topology,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_calls::{Metrics, Summary};
 use leveret_config::Config;
 use leveret_ctl::salt;
@@ -15,7 +16,6 @@ use leveret_management::{
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
 use leveret_node::messages::Caller;
-use leveret_protocol::ReplyCode;
 use leveret_stats::{
     ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, ExchangeReport, Exchanges,
     LoginReport, Logins, Look, MessageStats, NodeReport, NodeTotals, Place, QueueActivity,

@@ -2,9 +2,9 @@
 //!
 //! The term becomes the parameter of a dynamic shovel, plus the declarations for each side.
 
+use leveret_amqp_codec::method::{ExchangeBind, ExchangeDeclare, QueueBind, QueueDeclare};
+use leveret_amqp_codec::{FieldTable, Method, ShortStr};
 use leveret_config::Term;
-use leveret_protocol::method::{ExchangeBind, ExchangeDeclare, QueueBind, QueueDeclare};
-use leveret_protocol::{FieldTable, Method, ShortStr};
 use leveret_shovel::definition::Definition;
 use serde_json::{Map, Value};
 

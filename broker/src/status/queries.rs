@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use leveret_amqp_codec::{BasicProperties, FieldValue};
 use leveret_management::{LogLine, LogQuery, Peek, Reach, Shown, TraceRequest};
 use leveret_node::Node;
 use leveret_node::outbox::{CloseCause, Event};
-use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
 use leveret_stats::wire::{SentChannel, SentConnection};
 use leveret_stats::{

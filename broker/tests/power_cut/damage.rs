@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_amqp_codec::method::QueueDeclare;
 use leveret_config::Config;
 use leveret_node::local_damage::offline::{Verdict, check};
 use leveret_node::{Node, StartError};
-use leveret_protocol::method::QueueDeclare;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 

@@ -9,15 +9,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_amqp::connection::Connection;
-use leveret_config::Config;
-use leveret_node::Node;
-use leveret_node::session::{Peer, ProtocolConnection, Reading};
-use leveret_protocol::frame::PROTOCOL_HEADER;
-use leveret_protocol::method::{
+use leveret_amqp_codec::frame::PROTOCOL_HEADER;
+use leveret_amqp_codec::method::{
     BasicAck, BasicConsume, BasicGet, BasicPublish, ChannelOpen, ConfirmSelect, ConnectionOpen,
     ConnectionStartOk, ConnectionTuneOk, QueueDeclare,
 };
-use leveret_protocol::{FieldTable, FieldValue, FrameKind, Method, ShortStr, encode, parse_frame};
+use leveret_amqp_codec::{
+    FieldTable, FieldValue, FrameKind, Method, ShortStr, encode, parse_frame,
+};
+use leveret_config::Config;
+use leveret_node::Node;
+use leveret_node::session::{Peer, ProtocolConnection, Reading};
 
 /// The timeout for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);

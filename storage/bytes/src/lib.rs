@@ -1,7 +1,7 @@
 //! The bounds-checked reader of Leveret's stored formats and peer messages.
 //!
 //! Integers are little-endian. A read fails with [`Invalid`] if the input is too short; it never
-//! panics or allocates. AMQP is big-endian, and has its own reader in `leveret-protocol`.
+//! panics or allocates. AMQP is big-endian, and has its own reader in `leveret-amqp-codec`.
 //!
 //! [`decode_text`] decodes the text files that users give to a node or to the CLI.
 

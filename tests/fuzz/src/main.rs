@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::{env, fs, process};
 
+use leveret_amqp_codec::fuzzing as amqp;
 use leveret_cluster::fuzzing as raft;
 use leveret_cluster::wire::fuzzing as peer;
 use leveret_config::fuzzing as config;
-use leveret_protocol::fuzzing as amqp;
 use leveret_queue::fuzzing as queue;
 use leveret_storage::fuzzing as journal;
 // The module `stream` finds the items of its own crate here.

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_amqp_codec::ReplyCode;
 use leveret_bytes::ByteReader;
-use leveret_protocol::ReplyCode;
 use leveret_queue::SessionId;
 use leveret_topology::{Command, Outcome, Refusal};
 use parking_lot::Mutex;

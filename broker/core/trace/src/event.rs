@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::entry::{SETTLED_ACKED, SETTLED_PURGED};
 use leveret_queue::{DeadReason, QueueId, Seq};
 use serde::{Deserialize, Serialize};

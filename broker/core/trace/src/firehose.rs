@@ -4,7 +4,7 @@
 //! Header names, order and types follow `rabbit_trace.erl` of RabbitMQ 3.10: numeric properties are
 //! 32-bit integers, even the timestamp. Content that would not fit into a frame is omitted.
 
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue, PropertiesRef};
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue, PropertiesRef};
 
 /// The exchange that the firehose publishes to, a topic exchange in each virtual host.
 pub const EXCHANGE: &str = "amq.rabbitmq.trace";
@@ -168,7 +168,7 @@ pub fn carbon_copies(raw: &[u8]) -> Vec<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use leveret_protocol::ShortStr;
+    use leveret_amqp_codec::ShortStr;
 
     use super::*;
 

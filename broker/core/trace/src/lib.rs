@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_cluster::GroupId;
-use leveret_protocol::PropertiesRef;
 use leveret_queue::entry::{EntryReader, Op, batch};
 use leveret_queue::{EntryBuf, QueueId, Seq};
 use leveret_topology::{Name, Topology};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_protocol::{BasicProperties, ShortStr};
+use leveret_amqp_codec::{BasicProperties, ShortStr};
 use leveret_queue::{EntryBuilder, NewMessage};
 
 use super::event::{Client, Event, EventKind, Ids};

@@ -1,7 +1,7 @@
 //! Watches: time-limited filters that select a virtual host's messages by id, by queue, or all of
 //! them.
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::QueueId;
 use leveret_topology::Name;
 use serde::{Deserialize, Serialize};

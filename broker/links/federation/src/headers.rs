@@ -1,9 +1,9 @@
 //! Records a hop in the headers of a message, in RabbitMQ's format.
 
+use leveret_amqp_codec::properties::{PropertiesEdit, Property};
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef};
 use leveret_amqp10_codec::with_checked_original;
 use leveret_client::amqp::Delivery;
-use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use leveret_topology::RECEIVED_FROM;
 
 /// Collects the values that a client put into a header that the broker needs as a list.
@@ -90,8 +90,8 @@ pub(crate) fn add_queue_hop(headers: &mut FieldTable, hop: &FieldTable, delivery
 
 #[cfg(test)]
 mod tests {
+    use leveret_amqp_codec::BasicProperties;
     use leveret_client::amqp::short;
-    use leveret_protocol::BasicProperties;
 
     use super::*;
 

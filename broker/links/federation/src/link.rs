@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leveret_amqp_codec::{FieldTable, Method, ReplyCode};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed};
 use leveret_node::Node;
-use leveret_protocol::{FieldTable, Method, ReplyCode};
 use leveret_shovel::connect::Connector;
 use leveret_shovel::shovel::Host;
 use leveret_shovel::transfer::{Failure, Plan};

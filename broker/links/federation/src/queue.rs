@@ -11,13 +11,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::method::{
+    BasicCancel, BasicConsume, BasicGet, BasicPublish, QueueDeclare, QueueDelete,
+};
+use leveret_amqp_codec::{FieldTable, Method};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Delivery, short};
 use leveret_node::Node;
-use leveret_protocol::method::{
-    BasicCancel, BasicConsume, BasicGet, BasicPublish, QueueDeclare, QueueDelete,
-};
-use leveret_protocol::{FieldTable, Method};
 use leveret_shovel::definition::{AckMode, Forward};
 use leveret_shovel::transfer::{Failure, Transfer, Watch};
 use leveret_topology::QueueInfo;

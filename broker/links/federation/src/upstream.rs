@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use leveret_amqp_codec::FieldTable;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::link::federation::{UPSTREAM, UPSTREAM_SET, upstream_uris, validate};
 use leveret_node::NEEDS_REVIEW;
-use leveret_protocol::FieldTable;
 use leveret_shovel::definition::AckMode;
 use leveret_topology::setting::{self, Setting};
 use leveret_topology::{Pattern, Policy, VHost};

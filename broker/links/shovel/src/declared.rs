@@ -1,7 +1,7 @@
 //! Runs the declarations of a static shovel, and collects their binds.
 
+use leveret_amqp_codec::{Method, ShortStr};
 use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::{Method, ShortStr};
 
 /// What the declarations for one end of a shovel have made.
 #[derive(Default)]

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use leveret_amqp_codec::method::BasicPublish;
+use leveret_amqp_codec::properties::{PropertiesEdit, PropertiesRef, Property};
+use leveret_amqp_codec::{FieldTable, FieldValue, Method, ShortStr};
 use leveret_amqp10_codec::message::added;
 use leveret_amqp10_codec::{Value as Amqp10Value, encode};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Closed, Content, Delivery, Link, short};
 use leveret_client::link::shovel::{PROPERTIES, validate};
-use leveret_protocol::method::BasicPublish;
-use leveret_protocol::properties::{PropertiesEdit, PropertiesRef, Property};
-use leveret_protocol::{FieldTable, FieldValue, Method, ShortStr};
 use leveret_topology::arguments_from_json;
 use serde_json::{Map, Value};
 
@@ -544,7 +544,7 @@ fn without_extra_keys(properties: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use leveret_protocol::BasicProperties;
+    use leveret_amqp_codec::BasicProperties;
     use serde_json::json;
 
     use super::*;

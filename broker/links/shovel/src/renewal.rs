@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use leveret_amqp_codec::method::BasicQos;
+use leveret_amqp_codec::{Method, ReplyCode};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed};
-use leveret_protocol::method::BasicQos;
-use leveret_protocol::{Method, ReplyCode};
 
 use crate::connect::Connector;
 use crate::transfer::{Failure, Transfer, Watch};

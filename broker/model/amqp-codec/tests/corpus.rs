@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use leveret_protocol::fuzzing;
+use leveret_amqp_codec::fuzzing;
 
 #[track_caller]
 fn run(target: &str, function: fn(&[u8])) {

@@ -6,8 +6,8 @@
 //! of fields are left out: it does not keep them.
 
 use amq_protocol::frame::{gen_frame, parse_frame};
-use leveret_protocol::encode::{Return, put_content, put_method};
-use leveret_protocol::{BasicProperties, Method};
+use leveret_amqp_codec::encode::{Return, put_content, put_method};
+use leveret_amqp_codec::{BasicProperties, Method};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 

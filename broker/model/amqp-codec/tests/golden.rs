@@ -1,8 +1,8 @@
 //! Methods with named arguments against octets laid out by hand from the
 //! specification, and what is known of every method.
 
-use leveret_protocol::method::*;
-use leveret_protocol::{FieldTable, FieldValue, ReplyCode, ShortStr};
+use leveret_amqp_codec::method::*;
+use leveret_amqp_codec::{FieldTable, FieldValue, ReplyCode, ShortStr};
 
 fn short(text: &str) -> ShortStr {
     ShortStr::try_from(text).unwrap()

@@ -1,10 +1,12 @@
 //! Random methods, tables and properties survive decoding and encoding, and
 //! every truncation of them is an error.
 
-use leveret_protocol::encode::put_method;
-use leveret_protocol::field_table::{TableRef, decode_table, encode_table_body, validate_table};
-use leveret_protocol::method::method_name;
-use leveret_protocol::{BasicProperties, Method, MethodError, PropertiesRef, fuzzing, parse_frame};
+use leveret_amqp_codec::encode::put_method;
+use leveret_amqp_codec::field_table::{TableRef, decode_table, encode_table_body, validate_table};
+use leveret_amqp_codec::method::method_name;
+use leveret_amqp_codec::{
+    BasicProperties, Method, MethodError, PropertiesRef, fuzzing, parse_frame,
+};
 use proptest::prelude::*;
 
 use crate::common;

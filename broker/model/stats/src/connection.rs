@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{Counted, Flow};
 
 /// The client properties that are reserved for [`SentConnection`](crate::wire::SentConnection).
-pub(crate) const PROTOCOL_PROPERTY: &str = "x-leveret-protocol";
+pub(crate) const PROTOCOL_PROPERTY: &str = "x-leveret-amqp-codec";
 pub(crate) const DETAILS_PROPERTY: &str = "x-leveret-details";
 
 /// A connection. It travels between nodes as a [`SentConnection`](crate::wire::SentConnection).

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 use serde_json::{Map, Value};
 
 use crate::command::{Command, DeclareQueue};

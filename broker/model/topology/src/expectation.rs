@@ -3,7 +3,7 @@
 //! A cluster member proposes [`Command::Expect`] and the change as one chain, so no other command
 //! comes between them.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

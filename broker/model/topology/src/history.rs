@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 
 use crate::command::{DeclareExchange, DeclareQueue};
 use crate::model::{ExchangeInfo, ExchangePlugin, Name, QueueInfo};

@@ -1,6 +1,6 @@
 //! Vhost and user limits. The caller counts the open connections and channels for these checks.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

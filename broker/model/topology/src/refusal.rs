@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 
 use crate::model::Resource;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 use serde::{Deserialize, Serialize};
 
 use crate::setting::{self, Setting, Tag, Type};

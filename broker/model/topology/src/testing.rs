@@ -1,6 +1,6 @@
 //! Test helpers.
 
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 
 use crate::command::{ChangeBinding, Command, DeclareExchange, DeclareQueue, SetPolicy};
 use crate::defaults::DefaultContent;

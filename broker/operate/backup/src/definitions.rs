@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{
     Binding, ChangeBinding, ChangeTask, Command, DeclareExchange, DeclareQueue, Destination,
     ExchangeInfo, Exported, Given, HashingAlgorithm, ImportOptions, ImportPlan, Name, PutVhost,

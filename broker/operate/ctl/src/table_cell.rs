@@ -1,6 +1,6 @@
 //! Formats an AMQP table as a cell of a list.
 
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 use serde_json::{Value, json};
 
 use crate::protocol::cell;
@@ -41,7 +41,7 @@ fn term(value: &FieldValue) -> String {
 }
 
 fn typed_table(table: &FieldTable) -> Value {
-    let field = |(name, value): (&leveret_protocol::ShortStr, &FieldValue)| {
+    let field = |(name, value): (&leveret_amqp_codec::ShortStr, &FieldValue)| {
         let (kind, value) = typed(value);
         json!([name.to_string_lossy(), kind, value])
     };
@@ -95,7 +95,7 @@ mod tests {
         .into_iter()
         .map(|(name, value)| {
             (
-                leveret_protocol::ShortStr::truncated(name.as_bytes()),
+                leveret_amqp_codec::ShortStr::truncated(name.as_bytes()),
                 value,
             )
         })

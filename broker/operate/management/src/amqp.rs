@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use leveret_amqp_codec::method::BasicPublish;
+use leveret_amqp_codec::{BasicProperties, Method, ReplyCode};
 use leveret_client::amqp::{self, Client};
-use leveret_protocol::method::BasicPublish;
-use leveret_protocol::{BasicProperties, Method, ReplyCode};
 use leveret_topology::INTERNAL_USER;
 use tokio::io::DuplexStream;
 use tokio::time::{Instant, timeout_at};

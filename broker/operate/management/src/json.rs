@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_protocol::{BasicProperties, FieldTable, ShortStr};
+use leveret_amqp_codec::{BasicProperties, FieldTable, ShortStr};
 use leveret_topology::json_input::{self, JsonError};
 use leveret_topology::{arguments_to_json, table_from_json};
 use serde_json::{Map, Value, json};

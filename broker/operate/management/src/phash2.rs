@@ -5,7 +5,7 @@
 //! function stable across releases. It is Bob Jenkins' `lookup2`, with a constant for each type of
 //! term.
 
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 
 const GOLDEN_RATIO: u32 = 0x9e37_79b9;
 

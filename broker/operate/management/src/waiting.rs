@@ -1,6 +1,6 @@
 //! The API's representation of fetched and peeked messages.
 
-use leveret_protocol::BasicProperties;
+use leveret_amqp_codec::BasicProperties;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

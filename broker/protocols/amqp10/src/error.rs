@@ -1,8 +1,8 @@
 //! Errors, and the endpoint that each one ends.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_amqp10_codec::{Malformed, Value, descriptor, encode};
 use leveret_node::session::{ClientSession, Ending, Fault, FaultCause, Refused};
-use leveret_protocol::ReplyCode;
 
 pub const DECODE_ERROR: &str = "amqp:decode-error";
 const FORCED: &str = "amqp:connection:forced";

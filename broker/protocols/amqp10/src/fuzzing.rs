@@ -2,12 +2,12 @@
 
 use std::sync::LazyLock;
 
+use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp10_codec::Value::{self, Binary, Bool, Encoded, Int, Null, Str, Symbol, Uint};
 use leveret_amqp10_codec::descriptor::*;
 use leveret_amqp10_codec::encode::{self, composite, list, map, put, put_descriptor, to_vec};
 use leveret_amqp10_codec::message::{Sections, inbound, outbound};
 use leveret_amqp10_codec::{Frame, put_frame};
-use leveret_protocol::PropertiesRef;
 use leveret_topology::Budget;
 
 use crate::address::Address;

@@ -1,5 +1,6 @@
 //! RabbitMQ's management node: HTTP-like requests for queues, exchanges, bindings and tokens.
 
+use leveret_amqp_codec::{FieldTable, ReplyCode};
 use leveret_amqp10_codec::Value::{self, Encoded, Null};
 use leveret_amqp10_codec::descriptor::{AMQP_VALUE, APPLICATION_PROPERTIES, DATA, PROPERTIES};
 use leveret_amqp10_codec::encode::{self, STRING};
@@ -8,7 +9,6 @@ use leveret_node::session::{
     BindingSpec, Channels, ClientSession, DeclaredQueue, ExchangeSpec, Fault, FaultCause,
     QueueSpec, SessionChannel,
 };
-use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
 use leveret_topology::{Destination, Name, RefusalCause, setting};
 use sha2::{Digest, Sha256};

@@ -1,9 +1,9 @@
 //! Encodes the deliveries and confirms of the client's session.
 
+use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp10_codec::message::{added, outbound};
 use leveret_amqp10_codec::{SENT_TIME, Value, encode, put_frame};
 use leveret_node::session::{Content, Encoder, Outgoing, Output, Recipient, amended_properties};
-use leveret_protocol::PropertiesRef;
 
 use crate::error::{Error, ILLEGAL_STATE, Result};
 use crate::link::{Progress, Transfer, handle_of};

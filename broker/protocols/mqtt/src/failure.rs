@@ -1,7 +1,7 @@
 //! The reasons for which a request fails or a connection ends (section 2.4).
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_node::session::{ClientSession, Fault, FaultCause};
-use leveret_protocol::ReplyCode;
 use leveret_topology::RefusalCause;
 
 /// A reason code of MQTT 5.

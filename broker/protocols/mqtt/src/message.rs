@@ -3,11 +3,11 @@
 
 use std::borrow::Cow;
 
+use leveret_amqp_codec::properties::{PropertiesEdit, Property};
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue, PropertiesRef, ShortStr};
 use leveret_amqp10_codec::SENT_TIME;
 use leveret_amqp10_codec::message::ENCODED_TYPE;
 use leveret_amqp10_codec::name::unescape;
-use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue, PropertiesRef, ShortStr};
 
 use crate::failure::{Failure, Reason, ensure};
 use crate::packet::Publish;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 use leveret_topology::Name;
 
 use crate::message::Envelope;

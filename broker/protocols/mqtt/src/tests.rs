@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue};
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};

@@ -1,6 +1,6 @@
 //! The checks and the samples that the fuzz target and the tests share.
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 
 use crate::destination::Destination;
 use crate::error::Result;

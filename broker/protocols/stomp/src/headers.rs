@@ -2,10 +2,10 @@
 
 use std::sync::LazyLock;
 
-use leveret_protocol::properties::{
+use leveret_amqp_codec::properties::{
     DELIVERY_MODE_PERSISTENT, NO_PROPERTIES, PropertiesEdit, Property,
 };
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef, ShortStr};
 use leveret_topology::setting::{Setting, Tag};
 
 use crate::destination::reply_destination;

@@ -1,7 +1,7 @@
 //! Why the handling of a frame has not succeeded.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_node::session::Fault;
-use leveret_protocol::ReplyCode;
 use leveret_stream_codec::{BatchError, Code};
 use leveret_topology::Refusal;
 

@@ -1,10 +1,10 @@
 //! The requests of `leveret messages`: a queue, an operation, and its JSON in the switch `data`. The
 //! switch `attending` says that the command waits for its job.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::messages::{Caller, Messages};
-use leveret_protocol::ReplyCode;
 
 use super::{Result, arg};
 

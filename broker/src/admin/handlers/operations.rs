@@ -1,10 +1,10 @@
 //! Runs the operations that the CLI shares with the HTTP API, and words their errors.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_ctl::protocol::{Failure, Output, exit};
 use leveret_management::{Backend, OperationError, Operations, VhostHandle};
 use leveret_node::Node;
 use leveret_node::admin::AdminError;
-use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, HashingAlgorithm, Refusal, Topology};
 use parking_lot::RwLockReadGuard;
 

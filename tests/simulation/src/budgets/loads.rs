@@ -1,10 +1,10 @@
 //! The loads that have budgets. Every message is confirmed, delivered and acked.
 
-use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicAck, BasicConsume, BasicPublish, ConfirmSelect, QueueDeclare, QueueDelete,
 };
-use leveret_protocol::{Method, ShortStr};
+use leveret_amqp_codec::{Method, ShortStr};
+use leveret_client::amqp::{Client, Closed};
 
 use crate::workload::login;
 use crate::world::{NodeId, World};

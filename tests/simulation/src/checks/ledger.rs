@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::account::Reason;
 use leveret_queue::history::{self, Event, Hold};
 use leveret_queue::{Message, Seq};

@@ -6,13 +6,13 @@
 
 use std::cell::{Cell, RefCell};
 
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{
+    BasicConsume, BasicPublish, BasicQos, ConfirmSelect, QueueBind, QueueDeclare, QueuePurge,
+};
 use leveret_client::StreamClient;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Event, short};
-use leveret_protocol::Method;
-use leveret_protocol::method::{
-    BasicConsume, BasicPublish, BasicQos, ConfirmSelect, QueueBind, QueueDeclare, QueuePurge,
-};
 use leveret_stream_codec::{
     Batch, Compression, Entry, Published, Request, ServerFrame, put_publish,
 };

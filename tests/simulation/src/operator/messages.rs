@@ -6,9 +6,9 @@
 
 use std::cell::Cell;
 
+use leveret_amqp_codec::method::QueueDeclare;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, short};
-use leveret_protocol::method::QueueDeclare;
 use serde_json::{Value, json};
 
 use super::{Procedure, message_tool};

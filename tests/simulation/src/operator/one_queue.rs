@@ -3,8 +3,8 @@
 //!
 //! The queues owe dead letters to a queue that does not exist, so their content stays known.
 
+use leveret_amqp_codec::method::{BasicConsume, BasicPublish, BasicReject, QueueDeclare};
 use leveret_client::amqp::{Closed, Event, short};
-use leveret_protocol::method::{BasicConsume, BasicPublish, BasicReject, QueueDeclare};
 use serde_json::json;
 
 use super::archive::{PERSISTENT, VHOST, confirmed, next_event};

@@ -2,9 +2,9 @@
 
 use std::cell::{Cell as Slot, RefCell};
 
+use leveret_amqp_codec::method::{BasicPublish, ConfirmSelect};
+use leveret_amqp_codec::{BasicProperties, Method, ShortStr};
 use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::method::{BasicPublish, ConfirmSelect};
-use leveret_protocol::{BasicProperties, Method, ShortStr};
 use serde_json::Value;
 
 use super::model::{Commit, Reply};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leveret_amqp_codec::method::{ExchangeDeclare, QueueBind, QueueDeclare};
 use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::method::{ExchangeDeclare, QueueBind, QueueDeclare};
 use leveret_queue::Obstacle;
 use serde_json::{Value, json};
 use tokio::time::timeout;

@@ -3,11 +3,11 @@
 use std::slice;
 
 use futures_util::future::join_all;
-use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::Method;
-use leveret_protocol::method::{
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{
     BasicCancel, BasicConsume, ExchangeDelete, QueueBind, QueueDelete, QueuePurge, QueueUnbind,
 };
+use leveret_client::amqp::{Client, Closed};
 use serde_json::{Value, json};
 
 use super::client::{CellClient, confirm, persistent, publish, short};

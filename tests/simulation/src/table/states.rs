@@ -4,12 +4,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicAck, BasicConsume, BasicGet, BasicNack, BasicPublish, BasicQos, BasicReject,
     ExchangeDeclare, QueueBind, QueueDeclare, TxCommit, TxSelect,
 };
-use leveret_protocol::{FieldTable, Method, ReplyCode};
+use leveret_amqp_codec::{FieldTable, Method, ReplyCode};
+use leveret_client::amqp::{Client, Closed};
 use leveret_queue::QueueId;
 use leveret_queue::history::{self, Event, Hold};
 use serde_json::json;

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use leveret_amqp_codec::method::{
+    BasicAck, BasicCancel, BasicConsume, BasicDeliver, BasicNack, BasicQosOk,
+};
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue, Method, ReplyCode};
 use leveret_amqp10_codec::Value::{self, Binary, Bool, Encoded, Null, Symbol, Ubyte, Uint};
 use leveret_amqp10_codec::descriptor::*;
 use leveret_amqp10_codec::encode::{self, composite};
 use leveret_amqp10_codec::{AMQP_HEADER, Frame, SASL_HEADER, begin_frame, end_frame, put_frame};
 use leveret_client::amqp::{Closed, Content, Incoming};
-use leveret_protocol::method::{
-    BasicAck, BasicCancel, BasicConsume, BasicDeliver, BasicNack, BasicQosOk,
-};
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue, Method, ReplyCode};
 
 use super::connection::Result;
 use super::dialect::Dialect;
@@ -64,7 +64,7 @@ fn to_value(value: &FieldValue) -> Value<'_> {
         .expect("a text or a number")
 }
 
-fn to_table(map: Value<'_>) -> impl Iterator<Item = (leveret_protocol::ShortStr, FieldValue)> {
+fn to_table(map: Value<'_>) -> impl Iterator<Item = (leveret_amqp_codec::ShortStr, FieldValue)> {
     map.pairs()
         .map(|(key, value)| match key.text().expect("a name") {
             "x-opt-deaths" => (short("x-death"), to_field(value)),

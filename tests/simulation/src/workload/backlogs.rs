@@ -8,9 +8,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use leveret_amqp_codec::method::{QueueBind, QueueDeclare};
+use leveret_amqp_codec::{BasicProperties, FieldTable};
 use leveret_client::amqp::Content;
-use leveret_protocol::method::{QueueBind, QueueDeclare};
-use leveret_protocol::{BasicProperties, FieldTable};
 use leveret_storage::disk::Disk;
 use serde::Deserialize;
 

@@ -1,8 +1,8 @@
 //! Switches the view of calls on, and checks that it blames no service that has answered in time.
 
+use leveret_amqp_codec::BasicProperties;
+use leveret_amqp_codec::method::{BasicConsume, QueueDeclare};
 use leveret_client::amqp::Content;
-use leveret_protocol::BasicProperties;
-use leveret_protocol::method::{BasicConsume, QueueDeclare};
 use serde_json::Value;
 
 use super::connection::{Connection, Result};

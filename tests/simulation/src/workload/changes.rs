@@ -1,6 +1,6 @@
 //! Changes the routes while messages flow: policies, bindings and purges.
 
-use leveret_protocol::method::QueuePurge;
+use leveret_amqp_codec::method::QueuePurge;
 
 use super::connection::{Connection, Result};
 use super::features::Feature;

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use leveret_client::amqp::uri::Mechanism;
-use leveret_client::amqp::{Client, Closed, Content, Incoming, Login};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicPublish, ConfirmSelect, ConnectionClose, ConnectionOpen, QueueDeclare, QueueDeclareOk,
 };
-use leveret_protocol::{Method, ReplyCode};
+use leveret_amqp_codec::{Method, ReplyCode};
+use leveret_client::amqp::uri::Mechanism;
+use leveret_client::amqp::{Client, Closed, Content, Incoming, Login};
 use tokio::time::timeout;
 
 use super::dialect::{Dialect, Translated};
@@ -217,7 +217,7 @@ impl Connection {
 
     pub(super) async fn reopen_channel(&mut self) -> Result<()> {
         self.has_confirms = false;
-        self.call(leveret_protocol::method::ChannelOpen::default())
+        self.call(leveret_amqp_codec::method::ChannelOpen::default())
             .await
             .map(drop)
     }

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use leveret_client::amqp::{Closed, Event, Incoming};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicAck, BasicCancel, BasicConsume, BasicGet, BasicNack, BasicQos, BasicReject, TxCommit,
     TxSelect,
 };
-use leveret_protocol::{FieldTable, Method, ReplyCode};
+use leveret_amqp_codec::{FieldTable, Method, ReplyCode};
+use leveret_client::amqp::{Closed, Event, Incoming};
 
 use super::amqp10::Amqp10;
 use super::connection::{Connection, Result};

@@ -1,7 +1,7 @@
 //! The bytes of a message. They follow from its id, so a consumer can verify each of them.
 
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue};
 use leveret_client::amqp::Content;
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue};
 
 use super::methods::short;
 use super::rules::KEY_HEADERS;

@@ -3,7 +3,7 @@
 use std::cell::RefMut;
 use std::rc::Rc;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 
 use super::connection::Result;
 use super::features::Feature;

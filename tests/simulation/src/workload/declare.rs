@@ -1,8 +1,8 @@
 //! Creates a route on the broker: its policies, queues, exchanges, shovels and federation links.
 
+use leveret_amqp_codec::method::{ExchangeBind, ExchangeDeclare, QueueDeclare};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 use leveret_client::amqp::Closed;
-use leveret_protocol::method::{ExchangeBind, ExchangeDeclare, QueueDeclare};
-use leveret_protocol::{FieldTable, FieldValue};
 use serde_json::{Value, json};
 
 use super::Context;

@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-use leveret_protocol::method::{QueueBind, QueueDeclare};
+use leveret_amqp_codec::method::{QueueBind, QueueDeclare};
 
 use super::Context;
 use super::connection::{Connection, REPLY_TIMEOUT_MS};

@@ -5,9 +5,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{BasicGet, BasicPublish, ConfirmSelect, QueueDeclare};
 use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::Method;
-use leveret_protocol::method::{BasicGet, BasicPublish, ConfirmSelect, QueueDeclare};
 use serde_json::Value;
 
 use super::connection::{Result, login};

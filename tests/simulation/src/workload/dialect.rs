@@ -1,8 +1,8 @@
 //! A client of another protocol, behind the methods of AMQP 0-9-1. The same publishers, consumers
 //! and checks therefore cover every protocol.
 
+use leveret_amqp_codec::Method;
 use leveret_client::amqp::{Closed, Content, Incoming};
-use leveret_protocol::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::connection::Result;

@@ -1,6 +1,6 @@
 //! Deletes queues and upstream exchanges while messages flow, and declares again what is gone.
 
-use leveret_protocol::method::{ExchangeDelete, QueueDelete};
+use leveret_amqp_codec::method::{ExchangeDelete, QueueDelete};
 
 use super::connection::{Connection, Result};
 use super::features::Feature;

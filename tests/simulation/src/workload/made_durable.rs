@@ -4,9 +4,9 @@
 
 use std::cell::RefCell;
 
+use leveret_amqp_codec::method::{BasicGet, QueueDeclare};
 use leveret_bytes::ClusterFeature;
 use leveret_client::amqp::Content;
-use leveret_protocol::method::{BasicGet, QueueDeclare};
 
 use super::connection::{Connection, Result};
 use super::methods::short;

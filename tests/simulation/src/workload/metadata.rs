@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures_util::future::{join, join_all};
-use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDelete};
-use leveret_protocol::{Method, ReplyCode};
+use leveret_amqp_codec::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDelete};
+use leveret_amqp_codec::{Method, ReplyCode};
 
 use super::Context;
 use super::connection::{Connection, Result};

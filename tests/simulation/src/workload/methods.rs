@@ -1,7 +1,7 @@
 //! Constructors for the AMQP methods that several clients send.
 
-use leveret_protocol::ShortStr;
-use leveret_protocol::method::{QueueBind, QueueUnbind};
+use leveret_amqp_codec::ShortStr;
+use leveret_amqp_codec::method::{QueueBind, QueueUnbind};
 
 use super::topology::KEY;
 

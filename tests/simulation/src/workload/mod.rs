@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use futures_util::future::join_all;
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 
 use crate::checks::{History, OUTCOMES};
 use crate::random::Random;

@@ -1,7 +1,7 @@
 //! Moves queues between groups while their clients work. A move is no disturbance, so every check
 //! of a calm period applies to it.
 
-use leveret_protocol::method::QueueDeclare;
+use leveret_amqp_codec::method::QueueDeclare;
 
 use super::Context;
 use super::connection::{Connection, Result};

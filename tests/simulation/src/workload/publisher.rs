@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
+use leveret_amqp_codec::method::{ConfirmSelect, TxCommit, TxRollback, TxSelect};
+use leveret_amqp_codec::{Method, ReplyCode};
 use leveret_client::amqp::Closed;
-use leveret_protocol::method::{ConfirmSelect, TxCommit, TxRollback, TxSelect};
-use leveret_protocol::{Method, ReplyCode};
 
 use super::amqp10::Amqp10;
 use super::connection::{Connection, REPLY_TIMEOUT_MS, Result};

@@ -1,9 +1,9 @@
 //! Publishes through a JMS exchange to a recent-history exchange, and checks what new bindings get.
 
-use leveret_client::amqp::Content;
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicGet, ExchangeBind, ExchangeDeclare, Method, QueueDeclare, QueueDelete,
 };
+use leveret_client::amqp::Content;
 
 use super::connection::{Connection, Result};
 use super::methods::{bind, short};

@@ -1,9 +1,9 @@
 //! Temporary queues, as RPC callers use them. Such a queue must exist and deliver while its caller
 //! is connected, and must disappear afterwards.
 
+use leveret_amqp_codec::BasicProperties;
+use leveret_amqp_codec::method::{BasicConsume, BasicGet, QueueDeclare};
 use leveret_client::amqp::Closed;
-use leveret_protocol::BasicProperties;
-use leveret_protocol::method::{BasicConsume, BasicGet, QueueDeclare};
 
 use super::connection::{Connection, REPLY_TIMEOUT_MS, Result};
 use super::methods::short;

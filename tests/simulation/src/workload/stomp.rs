@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use leveret_amqp_codec::method::{BasicAck, BasicCancel, BasicDeliver, BasicQosOk};
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue, Method, ReplyCode};
 use leveret_client::amqp::{Closed, Content, Incoming};
-use leveret_protocol::method::{BasicAck, BasicCancel, BasicDeliver, BasicQosOk};
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue, Method, ReplyCode};
 
 use super::connection::Result;
 use super::dialect::Dialect;

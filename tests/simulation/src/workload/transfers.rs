@@ -7,12 +7,12 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_bytes::ClusterFeature;
-use leveret_client::amqp::{Closed, Content, Event, Incoming};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicAck, BasicConsume, BasicGet, BasicQos, BasicReject, QueueDeclare, TxCommit, TxSelect,
 };
-use leveret_protocol::{BasicProperties, ReplyCode};
+use leveret_amqp_codec::{BasicProperties, ReplyCode};
+use leveret_bytes::ClusterFeature;
+use leveret_client::amqp::{Closed, Content, Event, Incoming};
 use serde::{Deserialize, Serialize};
 
 use super::Context;

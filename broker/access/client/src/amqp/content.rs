@@ -1,7 +1,7 @@
 //! Reassembles messages from content frames, and splits messages into frames.
 
-use leveret_protocol::frame::{BODY, FRAME_END, HEADER};
-use leveret_protocol::{ContentHeaderRef, Method, ShortStr};
+use leveret_amqp_codec::frame::{BODY, FRAME_END, HEADER};
+use leveret_amqp_codec::{ContentHeaderRef, Method, ShortStr};
 
 use super::{CHANNEL, Incoming, MESSAGE_BYTES_MAX};
 

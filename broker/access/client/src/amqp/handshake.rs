@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use leveret_host::net::TcpStream;
-use leveret_protocol::field_table::encode_table_body;
-use leveret_protocol::frame::{FRAME_MIN_SIZE, PROTOCOL_HEADER};
-use leveret_protocol::method::{
+use leveret_amqp_codec::field_table::encode_table_body;
+use leveret_amqp_codec::frame::{FRAME_MIN_SIZE, PROTOCOL_HEADER};
+use leveret_amqp_codec::method::{
     ChannelOpen, ConnectionOpen, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
 };
-use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
+use leveret_amqp_codec::{FieldTable, FieldValue, Method, ReplyCode};
+use leveret_host::net::TcpStream;
 use tokio::time::timeout;
 
 use super::uri::{Mechanism, NO_LOOPBACK, Uri};

@@ -20,12 +20,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use leveret_protocol::encode::{put_heartbeat, put_method};
-use leveret_protocol::method::{
+use leveret_amqp_codec::encode::{put_heartbeat, put_method};
+use leveret_amqp_codec::method::{
     BasicPublish, BasicReturn, ChannelClose, ChannelCloseOk, ChannelOpen, ConnectionClose,
     ConnectionCloseOk,
 };
-use leveret_protocol::{FrameKind, Method, PropertiesRef, ReplyCode, ShortStr, parse_frame};
+use leveret_amqp_codec::{FrameKind, Method, PropertiesRef, ReplyCode, ShortStr, parse_frame};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, timeout, timeout_at};
 

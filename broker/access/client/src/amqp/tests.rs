@@ -1,6 +1,6 @@
 //! Tests of the client against a scripted peer, with valid and invalid input.
 
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicDeliver, ConnectionBlocked, ConnectionClose, ConnectionUnblocked,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};

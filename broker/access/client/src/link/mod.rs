@@ -4,7 +4,7 @@
 pub mod federation;
 pub mod shovel;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{Command, Refusal};
 
 /// Checks a command that sets a shovel or federation parameter; every other command passes.

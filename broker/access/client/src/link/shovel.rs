@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::amqp::uri::{Uri, VHOST};
-use leveret_protocol::properties::Property;
+use leveret_amqp_codec::properties::Property;
 use serde_json::{Map, Value};
 
 /// The component name of shovel parameters.

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_host::Age;
-use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, OtherVoters, Refusal, SetMaintenance};
 
 use crate::replicas::failure_detector::FailureDetector;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::Message;
 use leveret_queue::dispatch::{KeyRules, KeySource, Rate, Rules};
 use leveret_replication::dispatch_rules::DispatchRules;

@@ -10,10 +10,10 @@
 
 use std::sync::atomic::Ordering;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_bytes::ClusterFeature;
 use leveret_cluster::log::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
 use leveret_topology::{Command, Outcome, Refusal, Topology, Unfinished};
 

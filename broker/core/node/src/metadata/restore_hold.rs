@@ -4,7 +4,7 @@
 //! queues then take only restored messages, and nothing leaves them (`Settings::held`). Because the
 //! policy is metadata, the hold survives restarts and leader changes.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{Refusal, RestoreHold, Topology, VHost};
 
 /// Whether an unfinished restore holds this virtual host.

@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::properties::PropertiesEdit;
 use leveret_amqp10_codec::message::added;
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::PropertiesEdit;
 use leveret_queue::Message;
 use leveret_topology::{QueueInfo, QuorumRules};
 
@@ -61,7 +61,7 @@ fn add_counts(
         .decode_headers()
         .unwrap_or_default();
     for (name, count) in count_headers(queue, message, delivery_count) {
-        headers.insert(name, leveret_protocol::FieldValue::Long(count));
+        headers.insert(name, leveret_amqp_codec::FieldValue::Long(count));
     }
     PropertiesEdit::new(properties).headers(&headers).to_bytes()
 }

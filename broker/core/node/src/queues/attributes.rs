@@ -2,7 +2,7 @@
 
 use std::cell::OnceCell;
 
-use leveret_protocol::{FieldTable, PropertiesRef};
+use leveret_amqp_codec::{FieldTable, PropertiesRef};
 use leveret_topology::{DELAY_HEADER, MessageAttributes};
 
 /// A message's routing attributes. Headers are decoded on first use.

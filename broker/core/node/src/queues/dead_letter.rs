@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp10_codec::without_hidden_keys;
-use leveret_protocol::PropertiesRef;
 use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle};
 use leveret_topology::{QueueId, QueueInfo, QueueType};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::field_table::FieldRef;
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::field_table::FieldRef;
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, Receipt};
 use leveret_topology::{DedupBy, DedupRule, QueueInfo};

@@ -6,9 +6,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use leveret_amqp_codec::properties::PropertiesEdit;
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::properties::PropertiesEdit;
-use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::{DeadLetter, NewMessage, Obstacle};
 use leveret_topology::{DELAY_HEADER, MessageAttributes, QueueInfo, delay_ms};
 

@@ -3,9 +3,9 @@
 //! The keys of `CC` stay in that header. Those of `BCC` are stored as hidden keys, which no delivery
 //! has. A delay queue may have messages from before cluster version 9 with the header `BCC`.
 
+use leveret_amqp_codec::properties::PropertiesEdit;
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef};
 use leveret_amqp10_codec::{hidden_keys, with_hidden_keys};
-use leveret_protocol::properties::PropertiesEdit;
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 
 /// Stands for a message's count of deaths where that is unknown. All of `x-death` then counts.
 pub(crate) const ALL_DEATHS: u8 = u8::MAX;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use leveret_amqp_codec::properties::{PropertiesEdit, Property};
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef};
 use leveret_amqp10_codec::message::added::note_death;
-use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use leveret_queue::{DeadReason, Message};
 
 use super::routing_keys::visible_keys;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::FieldTable;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
-use leveret_protocol::FieldTable;
 use leveret_topology::{
     Arguments, Binding, DeclareQueue, Destination, Name, Permission, QueueType, Resource,
     check_exclusive_access, check_not_default,

@@ -1,7 +1,7 @@
 //! Records the methods that discard a queue's messages in the audit trail.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_protocol::ReplyCode;
 
 use super::{ClientSession, Fault};
 

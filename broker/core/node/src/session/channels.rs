@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_host::blocking::run_blocking;
-use leveret_protocol::ReplyCode;
 use leveret_topology::OwnerId;
 
 use super::{ClientSession, Fault, SessionChannel, events};

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::{FieldTable, ReplyCode};
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
 use leveret_topology::{
     Actor, Arguments, Author, ChangeBinding, Command, DeclareExchange, DeclareQueue,

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Rechecks, Revoked, Task};
-use leveret_protocol::ReplyCode;
 use leveret_topology::{ExternalPermissions, Refusal};
 use parking_lot::Mutex;
 

@@ -1,6 +1,6 @@
 //! The error of every request of a session.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_storage::AppendError;
 use leveret_topology::{Refusal, RefusalCause, SESSION_TAKEN_OVER};
 

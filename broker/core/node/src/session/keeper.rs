@@ -9,9 +9,9 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::properties::{PropertiesEdit, Property};
 use leveret_config::Protocol;
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::NewMessage;
 use leveret_topology::{Command, Name, SessionChange, Will};
 

@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_net::{ConnectionSlot, Locality};
-use leveret_protocol::ReplyCode;
 use leveret_stats::{OldLogin, ProtocolName, Turn};
 use leveret_topology::{Actor, GUEST, INTERNAL_USER, Name, Topology};
 

@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::properties::PropertiesEdit;
 use leveret_amqp10_codec::{converted_headers, mark_converted};
 use leveret_config::Protocol;
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::PropertiesEdit;
 use leveret_queue::Message;
 
 use super::{ClientSession, amended_properties};
@@ -59,7 +59,8 @@ pub fn fit_properties(message: &Message, properties: &[u8], bytes_max: usize) ->
     }
     let all = table.decode().ok()?;
     let kept = all.iter().zip(is_kept).filter(|(_, is_kept)| *is_kept);
-    let mut headers = leveret_protocol::FieldTable::from_iter(kept.map(|(field, _)| field.clone()));
+    let mut headers =
+        leveret_amqp_codec::FieldTable::from_iter(kept.map(|(field, _)| field.clone()));
     let uncounted = PropertiesEdit::new(properties).headers(&headers).to_bytes();
     headers.insert(OMITTED, omitted);
     let counted = PropertiesEdit::new(properties).headers(&headers).to_bytes();

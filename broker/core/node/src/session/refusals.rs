@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_net::kind_of_reason;
-use leveret_protocol::ReplyCode;
 use parking_lot::Mutex;
 
 use super::{ClientSession, Fault, Sessions};

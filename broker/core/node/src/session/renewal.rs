@@ -6,7 +6,7 @@
 
 use std::borrow::BorrowMut;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{Name, Permission, Resource, Topology};
 
 use super::{Channels, ClientSession, Credentials, Fault, SessionChannel};

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_queue::Message;
 
 use super::ClientSession;

@@ -1,8 +1,8 @@
 //! The SASL mechanisms that AMQP 0-9-1 and the stream protocol share.
 
+use leveret_amqp_codec::FieldValue;
+use leveret_amqp_codec::field_table::decode_table;
 use leveret_config::Mechanism;
-use leveret_protocol::FieldValue;
-use leveret_protocol::field_table::decode_table;
 
 use super::Credentials;
 

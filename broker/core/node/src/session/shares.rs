@@ -6,7 +6,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{INTERNAL_USER, Name, Refusal, SESSION_BYTES_MAX, Tenant, Topology, VHost};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;

@@ -5,8 +5,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
 use leveret_topology::{
     Binding, Command, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,

@@ -10,10 +10,10 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leveret_amqp_codec::properties::{PropertiesEdit, Property};
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 use leveret_auth::{Login, Protocol, Task};
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_topology::{
     Actor, Command, ExternalPermissions, Name, OwnerId, Resource, RetainedLimits, SessionChange,
     Will,

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_amqp_codec::field_table::encode_table_body;
+use leveret_amqp_codec::method::{ExchangeBind, ExchangeDeclare, ExchangeUnbind, QueueBind};
+use leveret_amqp_codec::{FieldTable, FieldValue, Method, ShortStr};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Closed, short};
-use leveret_protocol::field_table::encode_table_body;
-use leveret_protocol::method::{ExchangeBind, ExchangeDeclare, ExchangeUnbind, QueueBind};
-use leveret_protocol::{FieldTable, FieldValue, Method, ShortStr};
 use leveret_topology::{Binding, HopLimit, has_visited};
 
 use crate::headers::prepend;

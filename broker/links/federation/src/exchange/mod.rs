@@ -13,11 +13,11 @@ mod setup;
 use std::pin::pin;
 use std::time::Duration;
 
+use leveret_amqp_codec::method::BasicPublish;
+use leveret_amqp_codec::{FieldTable, PropertiesRef};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Delivery, short};
 use leveret_node::Node;
-use leveret_protocol::method::BasicPublish;
-use leveret_protocol::{FieldTable, PropertiesRef};
 use leveret_shovel::definition::Forward;
 use leveret_shovel::renewal::Renewal;
 use leveret_shovel::transfer::{Failure, Transfer, Watch};

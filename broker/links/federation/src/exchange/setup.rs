@@ -13,13 +13,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::method::{
+    ExchangeDeclare, ExchangeDelete, QueueBind, QueueDeclare, QueueDelete,
+};
+use leveret_amqp_codec::{FieldTable, Method, ReplyCode, ShortStr};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, short};
 use leveret_node::Node;
-use leveret_protocol::method::{
-    ExchangeDeclare, ExchangeDelete, QueueBind, QueueDeclare, QueueDelete,
-};
-use leveret_protocol::{FieldTable, Method, ReplyCode, ShortStr};
 use leveret_topology::{ExchangeInfo, ExchangePlugin, setting};
 
 use super::bindings::{Bound, Route};

@@ -1,8 +1,8 @@
 //! The changes that a migration makes to the properties of a message.
 
+use leveret_amqp_codec::FieldValue;
+use leveret_amqp_codec::properties::{PropertiesEdit, PropertiesRef, Property};
 use leveret_client::amqp::Delivery;
-use leveret_protocol::FieldValue;
-use leveret_protocol::properties::{PropertiesEdit, PropertiesRef, Property};
 
 use super::mover::Outcome;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use leveret_amqp_codec::method::{BasicAck, BasicGet, BasicPublish, ConfirmSelect};
+use leveret_amqp_codec::{FieldTable, Method};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Delivery, Event, short};
-use leveret_protocol::method::{BasicAck, BasicGet, BasicPublish, ConfirmSelect};
-use leveret_protocol::{FieldTable, Method};
 use tokio::time::{Instant, timeout};
 
 use super::headers::properties;

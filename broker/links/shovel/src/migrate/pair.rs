@@ -1,8 +1,8 @@
 //! The connections to both brokers, and the questions that a migration asks over them.
 
+use leveret_amqp_codec::method::{QueueDeclare, QueueDelete};
+use leveret_amqp_codec::{Method, ReplyCode};
 use leveret_client::amqp::{Client, CloseCause, Closed, short};
-use leveret_protocol::method::{QueueDeclare, QueueDelete};
-use leveret_protocol::{Method, ReplyCode};
 
 use super::http::{Http, quote};
 use super::trouble::{Trouble, closed};
@@ -108,8 +108,8 @@ pub fn refused_login(side: &str, why: Closed, hint: &str) -> Trouble {
 
 #[cfg(test)]
 mod tests {
-    use leveret_protocol::encode::put_method;
-    use leveret_protocol::method::{ChannelClose, ChannelOpenOk};
+    use leveret_amqp_codec::encode::put_method;
+    use leveret_amqp_codec::method::{ChannelClose, ChannelOpenOk};
     use tokio::io::AsyncWriteExt;
 
     use super::*;

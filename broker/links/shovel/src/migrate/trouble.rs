@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_client::amqp::Closed;
-use leveret_protocol::ReplyCode;
 
 use crate::transfer::Failure;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::hash::Hasher;
 
 use fnv::FnvHasher;
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef};
 use leveret_client::amqp::{Delivery, STREAM_OFFSET};
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use serde::{Deserialize, Serialize};
 
 use crate::transfer::{HELD_BACK_MAX, UNCONFIRMED_MAX};

@@ -1,8 +1,8 @@
 //! One attempt of a shovel: connects both ends, and moves messages until it finishes or fails.
 
+use leveret_amqp_codec::method::{BasicCancel, QueueBind};
 use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{CloseCause, STREAM_OFFSET, short};
-use leveret_protocol::method::{BasicCancel, QueueBind};
 use tokio::time::Instant;
 
 use super::progress::Watching;
@@ -136,7 +136,7 @@ impl Shovel {
                 .open_again()
                 .await
                 .map_err(Failure::Source)?;
-            let qos = leveret_protocol::method::BasicQos {
+            let qos = leveret_amqp_codec::method::BasicQos {
                 prefetch_count: plan.prefetch,
                 ..Default::default()
             };

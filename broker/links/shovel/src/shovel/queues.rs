@@ -1,9 +1,9 @@
 //! Declares, binds and removes the queues that a shovel needs.
 
+use leveret_amqp_codec::method::{QueueBind, QueueDeclare, QueueDelete, QueueUnbind};
+use leveret_amqp_codec::{FieldTable, Method, ReplyCode};
 use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{Client, Closed, short};
-use leveret_protocol::method::{QueueBind, QueueDeclare, QueueDelete, QueueUnbind};
-use leveret_protocol::{FieldTable, Method, ReplyCode};
 use leveret_topology::setting;
 
 use super::Shovel;

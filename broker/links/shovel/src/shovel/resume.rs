@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::FieldTable;
+use leveret_amqp_codec::method::{BasicConsume, BasicQos};
 use leveret_client::amqp::uri::{Uri, VHOST};
 use leveret_client::amqp::{Client, Closed, Event, STREAM_OFFSET, short};
-use leveret_protocol::FieldTable;
-use leveret_protocol::method::{BasicConsume, BasicQos};
 
 use super::Shovel;
 use crate::position::{Mark, Passed, Position, distance_from_end};

@@ -1,8 +1,8 @@
 //! Turns the destination's confirms into acks at the source.
 
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::BasicAck;
 use leveret_client::amqp::Event;
-use leveret_protocol::Method;
-use leveret_protocol::method::BasicAck;
 use tokio::time::Instant;
 
 use super::in_flight::{InFlight, State};

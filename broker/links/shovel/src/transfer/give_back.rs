@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use leveret_protocol::method::BasicNack;
+use leveret_amqp_codec::method::BasicNack;
 use tokio::time::Instant;
 
 use super::{Transfer, Watch};

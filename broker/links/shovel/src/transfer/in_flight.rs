@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use leveret_amqp_codec::method::BasicPublish;
 use leveret_client::amqp::Content;
-use leveret_protocol::method::BasicPublish;
 use tokio::time::Instant;
 
 use super::give_back::Schedule;

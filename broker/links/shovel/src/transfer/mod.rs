@@ -21,8 +21,8 @@ mod wind_down;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use leveret_amqp_codec::method::{BasicConsume, BasicQos, ConfirmSelect};
 use leveret_client::amqp::{BACKLOG_BYTES, Client, short};
-use leveret_protocol::method::{BasicConsume, BasicQos, ConfirmSelect};
 use tokio::time::{Instant, sleep_until};
 
 use self::in_flight::{InFlight, Kept, Stall};

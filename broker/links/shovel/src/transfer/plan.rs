@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use leveret_amqp_codec::{FieldTable, Method};
 use leveret_client::amqp::{Closed, Delivery};
-use leveret_protocol::{FieldTable, Method};
 
 use crate::definition::{AckMode, Forward};
 

@@ -1,8 +1,8 @@
 //! Takes deliveries from the source, and publishes them at the destination.
 
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{BasicAck, BasicPublish};
 use leveret_client::amqp::{Content, Delivery, Event};
-use leveret_protocol::Method;
-use leveret_protocol::method::{BasicAck, BasicPublish};
 use tokio::time::Instant;
 
 use super::in_flight::{InFlight, State};

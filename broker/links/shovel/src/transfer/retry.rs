@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::ReplyCode;
+use leveret_amqp_codec::method::{BasicReject, ChannelOpen, ConfirmSelect};
 use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::ReplyCode;
-use leveret_protocol::method::{BasicReject, ChannelOpen, ConfirmSelect};
 use tokio::time::Instant;
 
 use super::in_flight::{InFlight, State};

@@ -1,5 +1,5 @@
+use leveret_amqp_codec::FieldTable;
 use leveret_client::amqp::{Closed, Content, Delivery};
-use leveret_protocol::FieldTable;
 use tokio::io::AsyncReadExt;
 
 use super::in_flight::State;

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use leveret_protocol::ShortStr;
-use leveret_protocol::method::BasicPublish;
-use leveret_protocol::properties::{PropertiesEdit, Property};
+use leveret_amqp_codec::ShortStr;
+use leveret_amqp_codec::method::BasicPublish;
+use leveret_amqp_codec::properties::{PropertiesEdit, Property};
 use tokio::time::Instant;
 
 use super::REFUSED_PAUSE;

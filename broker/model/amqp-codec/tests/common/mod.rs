@@ -5,8 +5,8 @@
 
 #![allow(dead_code, reason = "each test binary uses its part")]
 
-use leveret_protocol::method::method_arguments;
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue, Method, ShortStr};
+use leveret_amqp_codec::method::method_arguments;
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue, Method, ShortStr};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -148,7 +148,7 @@ fn argument(kind: &str, table: BoxedStrategy<FieldTable>) -> BoxedStrategy<Argum
         "table" => table
             .prop_map(|table| {
                 let mut out = Vec::new();
-                leveret_protocol::field_table::encode_table(&table, &mut out);
+                leveret_amqp_codec::field_table::encode_table(&table, &mut out);
                 out
             })
             .boxed(),

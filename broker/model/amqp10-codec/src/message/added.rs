@@ -2,9 +2,9 @@
 //! cannot express it. The additions are an original of their own kind, which contains the
 //! publisher's original if there is one. Needs cluster version 7.
 
-use leveret_protocol::field_table::decode_table;
-use leveret_protocol::properties::{PropertiesEdit, append_original};
-use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_amqp_codec::field_table::decode_table;
+use leveret_amqp_codec::properties::{PropertiesEdit, append_original};
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 
 use super::hidden::split_original;
 use super::outbound::BROKER_HEADERS;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::append_original;
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::properties::append_original;
 
 use super::added::Added;
 use super::hidden::without_hidden_keys;
@@ -78,7 +78,7 @@ fn with_user(stored: &[u8], user: Option<&[u8]>) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use leveret_protocol::properties::NO_PROPERTIES;
+    use leveret_amqp_codec::properties::NO_PROPERTIES;
 
     use super::*;
 

@@ -4,8 +4,8 @@
 //! follows them. A client therefore cannot send this form, and edits of the properties keep it.
 //! Needs cluster version 9.
 
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::append_original;
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::properties::append_original;
 
 use super::HIDDEN_KIND;
 use crate::{Items, Value, encode};
@@ -58,7 +58,7 @@ pub fn without_hidden_keys(stored: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use leveret_protocol::properties::{NO_PROPERTIES, PropertiesEdit};
+    use leveret_amqp_codec::properties::{NO_PROPERTIES, PropertiesEdit};
 
     use super::*;
     use crate::message::added::{amend, has_publishers_original, without_failures};

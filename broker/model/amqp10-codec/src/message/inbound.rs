@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use leveret_protocol::properties::{NO_PROPERTIES, Property, append_original};
+use leveret_amqp_codec::properties::{NO_PROPERTIES, Property, append_original};
 
 use super::table::{TOO_LARGE, put_field, put_long, urn};
 use super::{ENCODED_TYPE, METADATA_BYTES_MAX, ORIGINAL_KIND, Sections, is_per_delivery};

@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use leveret_protocol::field_table::{FieldRef, TableRef};
-use leveret_protocol::properties::Property;
-use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_amqp_codec::field_table::{FieldRef, TableRef};
+use leveret_amqp_codec::properties::Property;
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 
 use super::added::Added;
 use super::table::{put_converted, text, timestamp};

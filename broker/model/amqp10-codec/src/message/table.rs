@@ -1,7 +1,7 @@
 //! Converts values to and from those of 0-9-1 field tables.
 
-use leveret_protocol::field_table::{decode_table, encode_value};
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::field_table::{decode_table, encode_value};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 
 use super::{METADATA_BYTES_MAX, UUID_PREFIX};
 use crate::encode::{self, LIST, MAP, put, put_compound};

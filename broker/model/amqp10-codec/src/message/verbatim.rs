@@ -14,8 +14,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::{NO_PROPERTIES, append_original};
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::properties::{NO_PROPERTIES, append_original};
 
 use super::added::Added;
 use super::outbound::{self, Content};

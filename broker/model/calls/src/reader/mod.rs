@@ -9,8 +9,8 @@ pub(crate) mod tests;
 
 use std::borrow::Cow;
 
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::Property;
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::properties::Property;
 use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Reads oslo.messaging's envelope, `{"oslo.version": "2.0", "oslo.message": "JSON"}`.
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use memchr::memmem;
 
 use super::json::{Object, Value};

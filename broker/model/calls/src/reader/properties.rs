@@ -1,6 +1,6 @@
 //! Reads the calls that use `reply_to` and `correlation_id`, with Celery's additions.
 
-use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 
 use super::{Reading, Request, Status, celery, reply_key, text_header, timeout_us};
 

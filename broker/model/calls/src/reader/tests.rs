@@ -1,4 +1,4 @@
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue};
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue};
 use miniz_oxide::deflate::compress_to_vec_zlib;
 use serde_json::{Value as Json, json};
 

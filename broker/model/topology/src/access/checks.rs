@@ -1,6 +1,6 @@
 //! Authentication, and access checks for vhosts, resources and topics.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 
 use super::external::{self, AccessRequest, ExternalPermissions};
 use super::{HashingAlgorithm, PasswordHash, User};

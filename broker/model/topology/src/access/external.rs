@@ -5,7 +5,7 @@
 
 use std::fmt::Debug;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 
 use super::{Actor, Permission};
 use crate::model::Resource;

@@ -4,8 +4,8 @@
 
 use std::borrow::Cow;
 
+use leveret_amqp_codec::{FieldTable, FieldValue};
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::{FieldTable, FieldValue};
 
 use crate::command::{DeclareExchange, DeclareQueue, DelayChoices, QueueChoices};
 use crate::model::Arguments;

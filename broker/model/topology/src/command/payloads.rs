@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_protocol::FieldTable;
+use leveret_amqp_codec::FieldTable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

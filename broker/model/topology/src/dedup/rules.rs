@@ -2,7 +2,7 @@
 //! are the ones of the plugin `rabbitmq_message_deduplication`, where a policy overrides an
 //! argument.
 
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 
 use super::{DedupBy, DedupRule};
 use crate::command::{Command, DeclareExchange};

@@ -1,7 +1,7 @@
 //! Converts arguments to and from plain JSON. An export loses the AMQP types, and an import infers
 //! them as RabbitMQ does.
 
-use leveret_protocol::{FieldTable, FieldValue, ShortStr};
+use leveret_amqp_codec::{FieldTable, FieldValue, ShortStr};
 use serde_json::{Map, Value};
 
 use crate::model::Arguments;

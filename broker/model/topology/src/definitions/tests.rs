@@ -1,4 +1,4 @@
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 use serde_json::{Value, json};
 
 use super::{ImportOptions, ImportPlan, ImportStep, RABBITMQ_VERSION};

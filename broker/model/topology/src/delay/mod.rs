@@ -10,7 +10,7 @@ mod tests;
 
 use std::borrow::Cow;
 
-use leveret_protocol::{FieldValue, ReplyCode};
+use leveret_amqp_codec::{FieldValue, ReplyCode};
 
 pub use self::retry::DelayedRetry;
 pub(crate) use self::retry::validate_retry;

@@ -1,4 +1,4 @@
-use leveret_protocol::FieldTable;
+use leveret_amqp_codec::FieldTable;
 use serde_json::json;
 
 use super::*;

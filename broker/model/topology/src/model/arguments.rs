@@ -5,8 +5,8 @@ use std::ops::Deref;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_protocol::field_table::{decode_table, encode_table_body};
-use leveret_protocol::{FieldTable, FieldValue, ShortStr};
+use leveret_amqp_codec::field_table::{decode_table, encode_table_body};
+use leveret_amqp_codec::{FieldTable, FieldValue, ShortStr};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::name::Key;

@@ -1,8 +1,8 @@
 //! Validates the `x-` arguments of queues and consumers, with RabbitMQ's error texts, and checks
 //! the equivalence of redeclarations.
 
-use leveret_protocol::field_table::compare_args;
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::field_table::compare_args;
+use leveret_amqp_codec::{FieldTable, FieldValue};
 
 use crate::model::{Arguments, QueueInfo, QueueType, Resource};
 use crate::policy::parse_max_age;

@@ -1,7 +1,7 @@
 //! queue.bind, queue.unbind, exchange.bind and exchange.unbind.
 
+use leveret_amqp_codec::FieldValue;
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::FieldValue;
 
 use crate::access::{Actor, Permission};
 use crate::command::ChangeBinding;

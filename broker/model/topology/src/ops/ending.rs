@@ -15,8 +15,8 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::FieldValue;
 use leveret_bytes::{ClusterFeature, HasClusterVersion};
-use leveret_protocol::FieldValue;
 
 use crate::model::{Arguments, DeadLetterStrategy, ExchangeInfo, Marks, OwnerId, QueueInfo};
 use crate::outcome::Outcome;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::{FieldValue, ReplyCode};
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
 use crate::command::{DeclareExchange, DeleteExchange};

@@ -1,6 +1,6 @@
 //! Runtime parameters of vhosts, and global parameters.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use serde_json::Value;
 
 use crate::command::{ClearGlobalParameter, ClearParameter, SetGlobalParameter, SetParameter};

@@ -1,7 +1,7 @@
 //! Keeps the exchange types and policy keys of cluster versions 5 to 8 out of older metadata.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::ReplyCode;
 
 use crate::command::Command;
 use crate::model::ExchangePlugin;

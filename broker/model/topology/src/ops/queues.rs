@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use leveret_protocol::{FieldValue, ReplyCode};
+use leveret_amqp_codec::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission, Route};
 use crate::codec::arguments::take_queue_choices;

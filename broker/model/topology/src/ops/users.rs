@@ -1,7 +1,7 @@
 //! Users and their permissions.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::ReplyCode;
 
 use crate::access::{TopicPermissions, User, UserLimits, UserPermissions};
 use crate::command::{

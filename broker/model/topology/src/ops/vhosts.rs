@@ -1,7 +1,7 @@
 //! Vhosts.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::ReplyCode;
 use serde_json::{Map, Value};
 
 use super::unfinished::{Unfinished, Work};

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 
 use super::*;
 use crate::command::{ChangeNode, Command, DeclareQueue, NodeDown, NodeUp, Placement};

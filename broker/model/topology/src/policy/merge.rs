@@ -1,7 +1,7 @@
 //! Merges a policy, an operator policy and arguments, as in RabbitMQ 3.10 with the operator keys of
 //! 3.13.
 
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 use serde_json::{Map, Value};
 
 use super::{Policy, QueueClass, parse_max_age};

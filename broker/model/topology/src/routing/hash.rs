@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::hash::Hasher;
 
 use fnv::FnvHasher;
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 
 use super::{Message, MessageAttributes, Publication, Target, headers};
 use crate::model::{Binding, BindingId, Destination, Key};

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use leveret_protocol::{FieldTable, FieldValue, ShortStr};
+use leveret_amqp_codec::{FieldTable, FieldValue, ShortStr};
 use rustc_hash::{FxHashMap, FxHasher};
 
 use super::message::{Field, Message};

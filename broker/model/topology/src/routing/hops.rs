@@ -1,6 +1,6 @@
 //! The hop limit and the cycle detection of exchange federation.
 
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 
 use crate::refusal::Refusal;
 

@@ -5,7 +5,7 @@
 
 use std::cell::OnceCell;
 
-use leveret_protocol::{FieldValue, ShortStr};
+use leveret_amqp_codec::{FieldValue, ShortStr};
 
 use super::Publication;
 

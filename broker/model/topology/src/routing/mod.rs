@@ -14,7 +14,7 @@ mod targets;
 mod topic;
 mod walk;
 
-use leveret_protocol::FieldTable;
+use leveret_amqp_codec::FieldTable;
 
 pub(crate) use self::message::Message;
 pub(crate) use self::targets::Targets;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use serde::{Deserialize, Serialize};
 
 use super::{StoredMessage, StoredSession};

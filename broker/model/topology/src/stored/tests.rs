@@ -133,7 +133,7 @@ fn claim_that_another_has_overtaken_changes_nothing() {
         let refusal = world.change("a", 0, claim(previous)).unwrap_err();
         assert_eq!(
             refusal.reply_code,
-            leveret_protocol::ReplyCode::ResourceLocked
+            leveret_amqp_codec::ReplyCode::ResourceLocked
         );
         assert_eq!(world.0.snapshot(), before);
     }

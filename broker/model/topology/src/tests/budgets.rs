@@ -1,6 +1,6 @@
 //! The steps that routing takes, and its slices.
 
-use leveret_protocol::{FieldTable, FieldValue, ReplyCode, ShortStr};
+use leveret_amqp_codec::{FieldTable, FieldValue, ReplyCode, ShortStr};
 
 use crate::budget::{Budget, Interruption};
 use crate::command::{ChangeBinding, Command};

@@ -1,7 +1,7 @@
 //! Replays operations that `captures/capture.py` recorded from RabbitMQ 3.10.8. Reply texts and
 //! routes must match, except for deliberate differences.
 
-use leveret_protocol::{FieldTable, FieldValue, ShortStr};
+use leveret_amqp_codec::{FieldTable, FieldValue, ShortStr};
 use serde::Deserialize;
 use serde_json::Value;
 

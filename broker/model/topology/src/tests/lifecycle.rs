@@ -1,7 +1,7 @@
 //! Tests of creation, cascading deletion and routing, for queues, exchanges, bindings, vhosts,
 //! users and connections.
 
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 use serde_json::json;
 
 use crate::access::{Actor, Permission};

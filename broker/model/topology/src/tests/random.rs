@@ -1,7 +1,7 @@
 //! Property tests with random commands: two replicas stay equal, the invariants hold, and routing
 //! matches a reference implementation.
 
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_amqp_codec::{FieldTable, FieldValue};
 use proptest::prelude::*;
 use serde_json::json;
 

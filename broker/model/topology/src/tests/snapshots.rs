@@ -1,6 +1,6 @@
 //! Tests of command and snapshot encoding.
 
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 use serde_json::json;
 
 use crate::codec::{COMMAND_VERSION, DecodeError};

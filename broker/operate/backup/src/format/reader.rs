@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use leveret_protocol::{PropertiesError, PropertiesRef};
+use leveret_amqp_codec::{PropertiesError, PropertiesRef};
 use leveret_topology::Command;
 
 use super::{

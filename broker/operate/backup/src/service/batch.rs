@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_amqp_codec::PropertiesRef;
 use leveret_bytes::ByteReader;
 use leveret_cluster::GroupId;
 use leveret_node::{Dying, Node};
-use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, Message, MessageState, NewMessage, QueueId, Receipt};
 use leveret_topology::{QueueInfo, QueueType};
 

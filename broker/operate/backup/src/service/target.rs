@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
-use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
     Command, DeclareQueue, DeleteUser, GUEST, Name, QueueInfo, QueueType, RestoreHold,

@@ -4,9 +4,9 @@ use std::io::{ErrorKind, IsTerminal, Write};
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{BasicAck, BasicCancel, BasicConsume, BasicGet, BasicQos};
 use leveret_client::amqp::{Client, Delivery, Event, short};
-use leveret_protocol::Method;
-use leveret_protocol::method::{BasicAck, BasicCancel, BasicConsume, BasicGet, BasicQos};
 
 use super::pipe::Pipe;
 use super::{Error, Result, connect, counted, fields, flag, name, table};

@@ -3,8 +3,8 @@
 use std::io::Write;
 
 use clap::{Arg, ArgMatches, Command};
-use leveret_protocol::method::{ExchangeDeclare, QueueBind, QueueDeclare};
-use leveret_protocol::{FieldTable, Method};
+use leveret_amqp_codec::method::{ExchangeDeclare, QueueBind, QueueDeclare};
+use leveret_amqp_codec::{FieldTable, Method};
 use leveret_topology::setting;
 
 use super::{Error, Result, connect, counted, fields, flag, name, report, table, text};

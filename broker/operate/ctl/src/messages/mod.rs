@@ -11,9 +11,9 @@ mod publish;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use leveret_amqp_codec::{FieldTable, FieldValue, ShortStr};
 use leveret_client::amqp::uri::{Uri, VHOST};
 use leveret_client::amqp::{Client, Closed, short};
-use leveret_protocol::{FieldTable, FieldValue, ShortStr};
 
 use crate::console::printable;
 use crate::options::flag;

@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use leveret_amqp_codec::method::{BasicPublish, ConfirmSelect};
+use leveret_amqp_codec::{BasicProperties, Method};
 use leveret_client::amqp::{BACKLOG_BYTES, Event, MESSAGE_BYTES_MAX, short};
-use leveret_protocol::method::{BasicPublish, ConfirmSelect};
-use leveret_protocol::{BasicProperties, Method};
 use tokio::sync::mpsc;
 
 use super::{Error, Result, connect, counted, fields, flag, name, report, table, text};

@@ -1,6 +1,6 @@
 //! Helpers for the handlers that do their work with AMQP methods.
 
-use leveret_protocol::{ReplyCode, ShortStr};
+use leveret_amqp_codec::{ReplyCode, ShortStr};
 use serde_json::{Map, Value};
 
 use crate::amqp::Closed;

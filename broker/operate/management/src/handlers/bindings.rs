@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use leveret_protocol::FieldTable;
-use leveret_protocol::method::{ExchangeBind, ExchangeUnbind, QueueBind, QueueUnbind};
+use leveret_amqp_codec::FieldTable;
+use leveret_amqp_codec::method::{ExchangeBind, ExchangeUnbind, QueueBind, QueueUnbind};
 use leveret_stats::{Form, ListedBinding};
 use leveret_topology::{Arguments, Binding, BindingId, Destination, Key, Name, QueueInfo, VHost};
 use serde_json::Value;
@@ -249,7 +249,7 @@ fn change(call: &Call, id: &BindingId, bind: bool) -> Result<()> {
     let target = short(id.destination.name())?;
     let routing_key = short(&id.routing_key.to_string_lossy())?;
     let arguments: FieldTable = id.arguments.as_table().clone();
-    let method: leveret_protocol::Method = match (&id.destination, bind) {
+    let method: leveret_amqp_codec::Method = match (&id.destination, bind) {
         (Destination::Queue(_), true) => QueueBind {
             queue: target,
             exchange: source,
@@ -299,7 +299,7 @@ mod tests {
             routing_key: Key::from(key),
             arguments,
         };
-        let one = || Arguments::from([("a", leveret_protocol::FieldValue::Int(1))]);
+        let one = || Arguments::from([("a", leveret_amqp_codec::FieldValue::Int(1))]);
         assert_eq!(properties_key(&id("", Arguments::new())), "~");
         assert_eq!(
             properties_key(&id("a b/~c%", Arguments::new())),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete};
+use leveret_amqp_codec::method::{ExchangeDeclare, ExchangeDelete};
 use leveret_stats::{
     Channels, Counted, ExchangeReport, Exchanges, Form, ListedExchange, QueueSelection,
     ReportsByQueue, Window,

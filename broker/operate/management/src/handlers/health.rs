@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leveret_protocol::method::{BasicAck, BasicGet, BasicPublish, Method, QueueDeclare};
-use leveret_protocol::{BasicProperties, ShortStr};
+use leveret_amqp_codec::method::{BasicAck, BasicGet, BasicPublish, Method, QueueDeclare};
+use leveret_amqp_codec::{BasicProperties, ShortStr};
 use leveret_stats::{ListenerReport, NodeReport};
 use leveret_topology::{Permission, Resource};
 use serde_json::{Map, Value, json};

@@ -1,7 +1,7 @@
 //! The routes that search, move, export and import messages, and pause a queue. The node checks the
 //! requests and the permissions, and writes the audit trail.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use serde_json::{Value, json};
 
 use super::messages::number;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicAck, BasicGet, BasicNack, BasicPublish, BasicReject, ConfirmSelect, Method,
 };
-use leveret_protocol::{BasicProperties, ShortStr};
+use leveret_amqp_codec::{BasicProperties, ShortStr};
 use leveret_topology::{Permission, Resource};
 use serde_json::{Value, json};
 

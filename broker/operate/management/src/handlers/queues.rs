@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::method::{QueueDeclare, QueueDelete, QueuePurge};
+use leveret_amqp_codec::method::{QueueDeclare, QueueDelete, QueuePurge};
 use leveret_stats::{
     Form, ListedQueue, MessageStats, Place, QueueContext, QueueParts, QueueReport, QueueSelection,
     Ranges, ReportsByQueue,
@@ -256,7 +256,7 @@ pub fn purge(call: &Call) -> Result {
     };
     let (reply, _) =
         call.channel(async |channel| channel.call(purge).await.map_err(|c| refused(&c)))?;
-    if let leveret_protocol::Method::QueuePurgeOk(purged) = reply {
+    if let leveret_amqp_codec::Method::QueuePurgeOk(purged) = reply {
         leveret_audit::note(&format!("messages={}", purged.message_count));
     }
     Ok(Reply::Done)

@@ -1,6 +1,6 @@
 //! Creates and deletes super streams for an operator.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{
     Actor, Command, DeclareQueue, DeleteExchange, DeleteQueue, Name, Refusal, SuperStream,
 };

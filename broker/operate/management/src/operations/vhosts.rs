@@ -1,6 +1,6 @@
 //! Virtual hosts and their limits.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{Command, DeleteVhost, Name, PutVhost, SetVhostLimits, VHost};
 
 use super::{Backend, Limits, OperationError, Operations, Result, clean_tags, named_limits};

@@ -18,11 +18,11 @@ use std::thread::JoinHandle;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_host::private;
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicAck, BasicCancel, BasicConsume, Method, QueueBind, QueueDeclare,
 };
-use leveret_protocol::{BasicProperties, ShortStr};
+use leveret_amqp_codec::{BasicProperties, ShortStr};
+use leveret_host::private;
 use leveret_topology::{Destination, INTERNAL_USER};
 use parking_lot::Mutex;
 use serde_json::{Value, json};

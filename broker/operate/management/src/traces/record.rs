@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_protocol::FieldTable;
+use leveret_amqp_codec::FieldTable;
 use leveret_topology::arguments_to_json;
 use serde_json::{Value, json};
 
@@ -69,7 +69,7 @@ impl Format {
 
 #[cfg(test)]
 mod tests {
-    use leveret_protocol::FieldValue;
+    use leveret_amqp_codec::FieldValue;
 
     use super::*;
 

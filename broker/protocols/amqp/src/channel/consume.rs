@@ -1,10 +1,10 @@
 //! Handlers of basic.consume, basic.cancel and basic.get.
 
-use leveret_node::session::{Fault, PSEUDO_QUEUE, Subscribe};
-use leveret_protocol::ShortStr;
-use leveret_protocol::method::{
+use leveret_amqp_codec::ShortStr;
+use leveret_amqp_codec::method::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicGet, BasicGetEmpty,
 };
+use leveret_node::session::{Fault, PSEUDO_QUEUE, Subscribe};
 
 use super::Channel;
 use crate::connection::Core;

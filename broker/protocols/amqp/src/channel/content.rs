@@ -1,10 +1,10 @@
 //! Assembles a message that arrives in several reads or several body frames.
 
+use leveret_amqp_codec::content::{ContentHeaderError, ContentHeaderRef};
+use leveret_amqp_codec::frame::unknown_frame_text;
+use leveret_amqp_codec::{BasicPublishRef, FrameKind, FrameRef, ReplyCode};
 use leveret_node::Reservation;
 use leveret_node::session::{Fault, Publish};
-use leveret_protocol::content::{ContentHeaderError, ContentHeaderRef};
-use leveret_protocol::frame::unknown_frame_text;
-use leveret_protocol::{BasicPublishRef, FrameKind, FrameRef, ReplyCode};
 use leveret_queue::entry::BodyBuffer;
 
 use super::Channel;

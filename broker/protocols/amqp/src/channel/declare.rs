@@ -1,13 +1,13 @@
 //! Handlers of the classes exchange and queue: declare, delete, bind, unbind, purge.
 
-use leveret_node::session::{BindingSpec, ExchangeSpec, Fault, QueueSpec};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete,
     ExchangeDeleteOk, ExchangeUnbind, ExchangeUnbindOk, QueueBind, QueueBindOk, QueueDeclare,
     QueueDeclareOk, QueueDelete, QueueDeleteOk, QueuePurge, QueuePurgeOk, QueueUnbind,
     QueueUnbindOk,
 };
-use leveret_protocol::{FieldTable, ReplyCode, ShortStr};
+use leveret_amqp_codec::{FieldTable, ReplyCode, ShortStr};
+use leveret_node::session::{BindingSpec, ExchangeSpec, Fault, QueueSpec};
 use leveret_topology::{Destination, Key, Name, strip_cr_lf};
 
 use super::Channel;

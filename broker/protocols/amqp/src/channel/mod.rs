@@ -9,12 +9,12 @@ mod declare;
 
 use std::borrow::{Borrow, BorrowMut};
 
-use leveret_node::session::{Fault, Publish, SessionChannel};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     AccessRequestOk, BasicAck, BasicNack, BasicQosOk, BasicRecoverOk, BasicReject, ChannelFlowOk,
     ConfirmSelectOk, TxCommitOk, TxRollbackOk, TxSelectOk,
 };
-use leveret_protocol::{Method, ReplyCode};
+use leveret_amqp_codec::{Method, ReplyCode};
+use leveret_node::session::{Fault, Publish, SessionChannel};
 use leveret_queue::Settle;
 use leveret_storage::Location;
 

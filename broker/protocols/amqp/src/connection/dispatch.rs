@@ -1,18 +1,18 @@
 //! Parses input into frames and dispatches them to the handshake, the connection or a channel.
 
-use leveret_node::session::driver::{Parsed, RESERVED_BYTES_MIN};
-use leveret_node::session::{Ending, Fault, Publish, Refused, generations};
-use leveret_protocol::content::ContentHeaderRef;
-use leveret_protocol::frame::{
+use leveret_amqp_codec::content::ContentHeaderRef;
+use leveret_amqp_codec::frame::{
     BODY, FRAME_HEAD, HEADER, METHOD, unexpected_frame_text, unknown_frame_text,
 };
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     self, BasicAck, BasicNack, BasicPublish, BasicReject, ChannelClose, ChannelCloseOk,
     ChannelOpenOk, ConnectionCloseOk, ConnectionUpdateSecretOk, split_method,
 };
-use leveret_protocol::{
+use leveret_amqp_codec::{
     BasicPublishRef, FrameKind, FrameRef, Method, MethodError, ReplyCode, parse_frame,
 };
+use leveret_node::session::driver::{Parsed, RESERVED_BYTES_MIN};
+use leveret_node::session::{Ending, Fault, Publish, Refused, generations};
 
 use super::{Connection, Phase, described};
 use crate::channel::Channel;

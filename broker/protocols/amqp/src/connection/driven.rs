@@ -1,14 +1,14 @@
 //! Presents a [`Connection`] to the driver.
 
+use leveret_amqp_codec::encode::put_heartbeat;
+use leveret_amqp_codec::frame::{BODY, FRAME_HEAD, HEADER, METHOD, frame_size};
+use leveret_amqp_codec::method::{BasicAck, BasicNack, BasicPublish, BasicReject, TxCommit};
 use leveret_node::session::driver::{
     ClientProtocol, Notice, OutputRef, Parsed, Reaction, Skimmed, Status,
 };
 use leveret_node::session::{
     Channels, ClientSession, Encoder, Heartbeats, Lifecycle, WriteProgress,
 };
-use leveret_protocol::encode::put_heartbeat;
-use leveret_protocol::frame::{BODY, FRAME_HEAD, HEADER, METHOD, frame_size};
-use leveret_protocol::method::{BasicAck, BasicNack, BasicPublish, BasicReject, TxCommit};
 
 use super::frames::set_redelivered;
 use super::{Connection, Phase};

@@ -1,10 +1,10 @@
 //! Encodes what the session sends: basic.deliver, get-ok, ack, nack and return.
 
+use leveret_amqp_codec::ReplyCode;
+use leveret_amqp_codec::encode::{self, ContentMethod, Deliver, GetOk, Return};
+use leveret_amqp_codec::frame::FRAME_OVERHEAD;
 use leveret_node::fit_properties;
 use leveret_node::session::{Content, Encoder, Outgoing, Recipient, WriteProgress};
-use leveret_protocol::ReplyCode;
-use leveret_protocol::encode::{self, ContentMethod, Deliver, GetOk, Return};
-use leveret_protocol::frame::FRAME_OVERHEAD;
 use leveret_queue::Message;
 
 /// The offset of the redelivered flag in a basic.get-ok frame: after the frame header, the method

@@ -4,16 +4,16 @@
 //! learns nothing. The exceptions are a refused virtual host, and a refused login if the client
 //! announced `authentication_failure_close`.
 
-use leveret_config::Mechanism;
-use leveret_node::session::driver::Parsed;
-use leveret_node::session::{ClientSession, Credentials, Fault, Negotiated};
-use leveret_protocol::content::CONTENT_HEADER_HEAD;
-use leveret_protocol::frame::{FRAME_OVERHEAD, PROTOCOL_HEADER, parse_protocol_header};
-use leveret_protocol::method::{
+use leveret_amqp_codec::content::CONTENT_HEADER_HEAD;
+use leveret_amqp_codec::frame::{FRAME_OVERHEAD, PROTOCOL_HEADER, parse_protocol_header};
+use leveret_amqp_codec::method::{
     ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionSecureOk, ConnectionStart,
     ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
 };
-use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
+use leveret_amqp_codec::{FieldTable, FieldValue, Method, ReplyCode};
+use leveret_config::Mechanism;
+use leveret_node::session::driver::Parsed;
+use leveret_node::session::{ClientSession, Credentials, Fault, Negotiated};
 
 use super::{Connection, Phase};
 
@@ -241,7 +241,7 @@ impl Connection {
         let limits = &self.core.client.config().limits;
         let within = |asked: u32, offered: u32| offered == 0 || (asked != 0 && asked <= offered);
         if !within(m.frame_max, limits.frame_max)
-            || (m.frame_max != 0 && m.frame_max < leveret_protocol::frame::FRAME_MIN_SIZE)
+            || (m.frame_max != 0 && m.frame_max < leveret_amqp_codec::frame::FRAME_MIN_SIZE)
         {
             return self.refuse_handshake("frame_max out of bounds in connection.tune-ok");
         }

@@ -11,13 +11,13 @@ mod handshake;
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::ShortStr;
+use leveret_amqp_codec::method::{
+    ConnectionBlocked, ConnectionClose, ConnectionCloseOk, ConnectionUnblocked,
+};
 use leveret_node::session::{
     ClientSession, Fault, Peer, ProtocolConnection, SessionChannel, Sessions, WriteProgress,
     generations,
-};
-use leveret_protocol::ShortStr;
-use leveret_protocol::method::{
-    ConnectionBlocked, ConnectionClose, ConnectionCloseOk, ConnectionUnblocked,
 };
 use leveret_topology::Name;
 

@@ -1,10 +1,10 @@
 //! Attaches links: resolves their addresses, declares their queues, and starts their consumers.
 
+use leveret_amqp_codec::FieldTable;
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null, Symbol, Ubyte, Uint, Ulong};
 use leveret_amqp10_codec::descriptor::{ATTACH, COORDINATOR, DELETE_ON_CLOSE, SOURCE, TARGET};
 use leveret_amqp10_codec::encode::{self, SYMBOL};
 use leveret_node::session::{BindingSpec, QueueSpec, Subscribe};
-use leveret_protocol::FieldTable;
 use leveret_topology::{Destination, Name, Permission, QueueType};
 
 use super::{Connection, channel_of};

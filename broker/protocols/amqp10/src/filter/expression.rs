@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
+use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp10_codec::Value;
 use leveret_amqp10_codec::descriptor::PROPERTIES;
 use leveret_amqp10_codec::message::outbound::bare_head;
 use leveret_node::session::MessageFilter;
-use leveret_protocol::PropertiesRef;
 use leveret_topology::{Budget, Interruption, LikePattern, Operator, Scalar};
 
 /// The fields of the properties section, in order.

@@ -4,13 +4,13 @@
 mod expression;
 mod sql;
 
+use leveret_amqp_codec::FieldTable;
 use leveret_amqp10_codec::descriptor::{
     APPLICATION_PROPERTIES_FILTER, PROPERTIES_FILTER, SQL_FILTER, code_of,
 };
 use leveret_amqp10_codec::message::table::to_table;
 use leveret_amqp10_codec::{Value, encode};
 use leveret_node::session::MessageFilter;
-use leveret_protocol::FieldTable;
 use leveret_topology::Operator;
 
 use crate::error::{Error, INVALID_FIELD, NOT_IMPLEMENTED, Result};

@@ -1,7 +1,7 @@
 //! Makes the changes of many topic filters in one commit of the metadata.
 
+use leveret_amqp_codec::FieldTable;
 use leveret_node::session::{BindingSpec, SubscriptionChanges};
-use leveret_protocol::FieldTable;
 
 use super::steps::Ran;
 use super::subscribe::{Change, Request};

@@ -1,8 +1,8 @@
 //! Resumes the subscriptions of a stored session, and keeps the notes from which a resume learns
 //! whether the session is still whole.
 
+use leveret_amqp_codec::FieldTable;
 use leveret_node::session::Claim;
-use leveret_protocol::FieldTable;
 use leveret_topology::{Name, StoredSession};
 
 use super::Connection;

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
+use leveret_amqp_codec::{FieldTable, PropertiesRef};
 use leveret_node::session::{BindingSpec, Lifecycle, QueueSpec, Subscribe};
-use leveret_protocol::{FieldTable, PropertiesRef};
 use leveret_queue::NewMessage;
 use leveret_topology::{Destination, Name, setting};
 use rustc_hash::FxHashSet;

@@ -1,8 +1,8 @@
 //! Passes each frame to its handler, and answers requests.
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_node::session::driver::ClientProtocol;
 use leveret_node::session::{Ending, Fault, Lifecycle};
-use leveret_protocol::ReplyCode;
 use leveret_stream_codec::{ClientFrame, Code, Key, Request, Response, ResponseBody, ServerFrame};
 
 use super::Connection;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_node::MetadataView;
 use leveret_node::session::Fault;
-use leveret_protocol::ReplyCode;
 use leveret_stream_codec::{Code, Request, ResponseBody};
 use leveret_topology::{
     Budget, NoAttributes, Publication, QueueInfo, QueueType, Refusal, Resource, Routing,

@@ -17,6 +17,7 @@ mod topology;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_config::StreamSettings;
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
@@ -26,7 +27,6 @@ use leveret_node::session::{
     ClientSession, Ending, Heartbeats, Lifecycle, Peer, Refused, SessionChannel, Sessions,
     generations,
 };
-use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
 use leveret_stream_codec::{ClientFrame, Code, Key, Publish, SIZE_BYTES, ServerFrame, next_frame};
 use leveret_topology::QueueInfo;

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::FieldTable;
 use leveret_node::session::{ClientSession, Fault, QueueSpec};
 use leveret_node::streams::SuspendedRequest;
-use leveret_protocol::FieldTable;
 use leveret_storage::Location;
 use leveret_stream_codec::Code;
 use leveret_topology::{Destination, Name, Permission, SuperStream, stream_arguments, stream_name};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_protocol::BasicProperties;
+use leveret_amqp_codec::BasicProperties;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::EntryReader;
 use leveret_queue::history::{Event, Hold};

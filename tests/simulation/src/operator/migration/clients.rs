@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use leveret_client::amqp::uri::Uri;
-use leveret_client::amqp::{Client, Closed, Delivery, Event, short};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicAck, BasicConsume, BasicPublish, BasicQos, ConfirmSelect, QueueBind, QueueDeclare,
 };
-use leveret_protocol::{Method, PropertiesRef};
+use leveret_amqp_codec::{Method, PropertiesRef};
+use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{Client, Closed, Delivery, Event, short};
 
 use super::super::archive::{PERSISTENT, confirmed};
 use super::{Migration, Side, VHOST};

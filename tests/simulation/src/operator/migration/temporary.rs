@@ -1,10 +1,10 @@
 //! A source that ignores pins, as RabbitMQ does, deletes its temporary queues while the bridge is
 //! down. The messages that it confirms meanwhile must still arrive.
 
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{ExchangeDeclare, ExchangeDelete, QueueDelete};
 use leveret_client::amqp::short;
 use leveret_client::http::Method as HttpMethod;
-use leveret_protocol::Method;
-use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete, QueueDelete};
 
 use super::clients::TEMPORARY;
 use super::{Migration, PIN_EXCHANGE, Side};

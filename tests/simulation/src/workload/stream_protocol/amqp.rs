@@ -1,10 +1,10 @@
 //! A client of AMQP 0-9-1 on the same stream. It reads the chunks of the stream clients, and puts
 //! single messages between them.
 
+use leveret_amqp_codec::method::{BasicAck, BasicConsume, BasicPublish, BasicQos};
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Event, short};
-use leveret_protocol::method::{BasicAck, BasicConsume, BasicPublish, BasicQos};
-use leveret_protocol::{FieldValue, PropertiesRef};
 use tokio::time::{Duration, timeout};
 
 use super::{STREAM, reader};

@@ -19,15 +19,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use leveret_amqp_codec::method::{
+    BasicConsumeOk, BasicQosOk, ChannelCloseOk, ChannelOpenOk, ConfirmSelectOk, ConnectionCloseOk,
+};
+use leveret_amqp_codec::{Method, ReplyCode};
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null, Ubyte, Uint};
 use leveret_amqp10_codec::descriptor::{
     ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, SOURCE, TARGET, TRANSFER,
 };
 use leveret_amqp10_codec::{Frame, Malformed, encode, put_frame};
-use leveret_protocol::method::{
-    BasicConsumeOk, BasicQosOk, ChannelCloseOk, ChannelOpenOk, ConfirmSelectOk, ConnectionCloseOk,
-};
-use leveret_protocol::{Method, ReplyCode};
 
 use self::open::Handshake;
 use self::receive::Receiver;

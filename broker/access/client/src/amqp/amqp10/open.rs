@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use leveret_amqp_codec::ReplyCode;
 use leveret_amqp10_codec::Value::{self, Binary, Encoded, Null, Symbol, Uint, Ushort};
 use leveret_amqp10_codec::descriptor::{BEGIN, OPEN, SASL_INIT, SASL_MECHANISMS, SASL_OUTCOME};
 use leveret_amqp10_codec::{AMQP_HEADER, SASL_HEADER, encode, put_frame};
-use leveret_protocol::ReplyCode;
 
 use super::{Connection, Link, State, WINDOW};
 use crate::amqp::uri::{Mechanism, Uri};

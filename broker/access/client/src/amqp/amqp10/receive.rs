@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use leveret_amqp_codec::method::BasicDeliver;
+use leveret_amqp_codec::properties::PropertiesEdit;
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef, ShortStr};
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Symbol, Uint};
 use leveret_amqp10_codec::descriptor::{ACCEPTED, DISPOSITION, RELEASED};
 use leveret_amqp10_codec::message::{Sections, inbound};
 use leveret_amqp10_codec::{Frame, Malformed, encode, put_frame};
-use leveret_protocol::method::BasicDeliver;
-use leveret_protocol::properties::PropertiesEdit;
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
 
 use super::{Connection, State};
 use crate::amqp::STREAM_OFFSET;

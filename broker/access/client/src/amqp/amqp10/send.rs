@@ -2,14 +2,14 @@
 
 use std::collections::VecDeque;
 
+use leveret_amqp_codec::ReplyCode;
+use leveret_amqp_codec::method::{BasicAck, BasicNack, BasicPublish};
 use leveret_amqp10_codec::Value::{self, Binary, Bool, Uint};
 use leveret_amqp10_codec::descriptor::{
     ACCEPTED, DISPOSITION, RECEIVED, REJECTED, RELEASED, TRANSFER,
 };
 use leveret_amqp10_codec::message::outbound;
 use leveret_amqp10_codec::{begin_frame, end_frame, put_frame};
-use leveret_protocol::ReplyCode;
-use leveret_protocol::method::{BasicAck, BasicNack, BasicPublish};
 
 use super::{Connection, State, describe};
 use crate::amqp::Closed;
@@ -194,7 +194,7 @@ impl Connection {
             return Err(Closed::Refused(ReplyCode::PreconditionFailed.code(), text));
         }
         for delivery_tag in numbers {
-            let confirm: leveret_protocol::Method = match outcome {
+            let confirm: leveret_amqp_codec::Method = match outcome {
                 ACCEPTED => BasicAck {
                     delivery_tag,
                     multiple: false,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::UNIX_EPOCH;
 
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue, PropertiesRef, ShortStr};
+use leveret_amqp_codec::{BasicProperties, FieldTable, FieldValue, PropertiesRef, ShortStr};
 use leveret_stats::{Cell, Form, Listed};
 use leveret_topology::arguments_to_json;
 use serde_json::{Map, Value};

@@ -4,8 +4,8 @@
 //! the restart marker.
 
 use bytes::Bytes;
+use leveret_amqp_codec::ReplyCode;
 use leveret_cluster::GroupLog;
-use leveret_protocol::ReplyCode;
 use leveret_storage::{Location, Record, ReplayError};
 use leveret_topology::{Command, Outcome, Refusal, Topology};
 

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_protocol::FieldTable;
+use leveret_amqp_codec::FieldTable;
 use leveret_queue::QueueId;
 use leveret_stats::{Look, MessageStats, Numbers, Series, Window};
 use leveret_topology::{QueueInfo, QueueType};

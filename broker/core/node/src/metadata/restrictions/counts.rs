@@ -3,7 +3,7 @@
 //! A check and the creation that follows it are separate steps, so simultaneous requests can exceed
 //! a limit. The error texts are RabbitMQ's.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{Command, DeclareQueue, Refusal, VHost};
 
 use super::Rules;

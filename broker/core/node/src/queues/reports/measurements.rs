@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use leveret_amqp_codec::PropertiesRef;
 use leveret_host::Age;
-use leveret_protocol::PropertiesRef;
 use leveret_queue::{Machine, Measurements, Message, QueueId, Seq};
 use leveret_stats::{QueueReport, ReportsByQueue, idle_since};
 use parking_lot::Mutex;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use leveret_protocol::field_table::{FieldRef, TableRef};
-use leveret_protocol::properties::Property;
-use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_amqp_codec::field_table::{FieldRef, TableRef};
+use leveret_amqp_codec::properties::Property;
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 use leveret_queue::{Message, Obstacle, Seq};
 use leveret_topology::Refusal;
 use memchr::memmem;

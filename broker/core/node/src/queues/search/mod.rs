@@ -11,8 +11,8 @@ mod scan;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_host::Age;
-use leveret_protocol::ReplyCode;
 use leveret_queue::Seq;
 use leveret_queue::listing::ReadHints;
 use leveret_topology::{QueueId, QueueInfo, Refusal};

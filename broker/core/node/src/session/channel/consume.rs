@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_protocol::field_table::{decode_table, encode_table_body};
-use leveret_protocol::properties::PropertiesEdit;
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
+use leveret_amqp_codec::field_table::{decode_table, encode_table_body};
+use leveret_amqp_codec::properties::PropertiesEdit;
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, Limiter, Link};
 use leveret_topology::{Name, QueueInfo, Refusal};
 use rustc_hash::FxHashMap;

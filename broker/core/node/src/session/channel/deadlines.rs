@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use leveret_amqp_codec::FieldTable;
 use leveret_host::blocking::run_blocking;
-use leveret_protocol::FieldTable;
 use leveret_queue::{QueueId, Settle};
 use leveret_topology::TimeoutAction;
 use rustc_hash::FxHashMap;

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
+use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp10_codec::without_hidden_keys;
-use leveret_protocol::PropertiesRef;
 use leveret_queue::{Delivery, Message, Settle, UnackedRange};
 use leveret_topology::QueueInfo;
 

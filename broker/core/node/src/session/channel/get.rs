@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::{ConsumerSlot, ConsumerSpec};
 use leveret_topology::{Name, QueueInfo};
 

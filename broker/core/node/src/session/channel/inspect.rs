@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::{EntryBuilder, GetResult, NewMessage, Seq};
 use leveret_topology::{OwnerId, QueueInfo, Refusal};
 

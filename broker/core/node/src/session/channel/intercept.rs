@@ -1,9 +1,9 @@
 //! RabbitMQ's interceptors: the timestamp and the routing node of a publish, and the time of a
 //! delivery.
 
+use leveret_amqp_codec::properties::{PropertiesEdit, Property};
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 use leveret_amqp10_codec::SENT_TIME;
-use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_protocol::{FieldValue, PropertiesRef};
 
 use super::consume::with_header;
 use crate::Base;

@@ -1,9 +1,9 @@
 //! The headers by which a moved message keeps its route and passes deduplication windows.
 
+use leveret_amqp_codec::properties::PropertiesEdit;
+use leveret_amqp_codec::{FieldValue, PropertiesRef};
 use leveret_amqp10_codec::hidden_keys;
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::properties::PropertiesEdit;
-use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_topology::{DedupBy, QueueInfo};
 
 use super::consume::with_header;
@@ -135,7 +135,7 @@ fn split_origin(properties: &[u8]) -> Option<[Vec<u8>; 3]> {
     let edit = PropertiesEdit::new(properties);
     let edit = match headers.iter().next() {
         Some(_) => edit.headers(&headers),
-        None => edit.remove(leveret_protocol::properties::Property::Headers),
+        None => edit.remove(leveret_amqp_codec::properties::Property::Headers),
     };
     Some([part(0)?.to_vec(), part(1)?.to_vec(), edit.to_bytes()])
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::properties::{PropertiesEdit, Property};
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_amqp10_codec::without_hidden_keys;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
-use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
 use leveret_topology::{Budget, QueueInfo};
 

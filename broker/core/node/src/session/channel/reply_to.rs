@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::{PropertiesRef, ReplyCode};
+use leveret_amqp_codec::{PropertiesRef, ReplyCode};
 use leveret_queue::{Delivery, EntryBuilder, Message, NewMessage};
 use leveret_topology::{Name, Permission, Refusal, Resource};
 

@@ -1,8 +1,8 @@
 //! Streams: a consumer's start position and filter, message offsets, and the operations that
 //! streams refuse. Error texts are those of RabbitMQ 3.10.
 
+use leveret_amqp_codec::{FieldTable, FieldValue, ReplyCode};
 use leveret_amqp10_codec::StreamFilter;
-use leveret_protocol::{FieldTable, FieldValue, ReplyCode};
 use leveret_queue::{Seq, Start};
 use leveret_topology::wording::either;
 use leveret_topology::{QueueInfo, QueueType, Resource, parse_max_age};

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::{BasicProperties, FieldTable, PropertiesRef};
 use leveret_amqp10_codec::hidden_keys;
-use leveret_protocol::{BasicProperties, FieldTable, PropertiesRef};
 use leveret_queue::{ConsumerSlot, Message, NewMessage, Seq, Settle};
 use leveret_topology::QueueInfo;
 use leveret_trace::event::{Client, EventKind, Ids, QUEUES_MAX};

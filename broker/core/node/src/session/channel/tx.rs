@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_amqp10_codec::without_hidden_keys;
-use leveret_protocol::ReplyCode;
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::transaction::Failure;
 use leveret_queue::{EntryBuilder, Message, NewMessage, Settle, Tags};

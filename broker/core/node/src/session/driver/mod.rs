@@ -18,7 +18,7 @@ mod vhost_block;
 
 use std::io::IoSlice;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_queue::memory::{Area, Charge};
 use leveret_stats::Flow;
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::FIXED_OVERHEAD_BYTES;
 use leveret_topology::{Budget, Publication, QueueInfo, Routing};
 

@@ -10,7 +10,7 @@ mod task;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::{NewMessage, Receipt, Seq};
 use leveret_storage::Location;
 use leveret_topology::{

@@ -4,7 +4,7 @@
 //! an attempt that failed, or from another client's. The task ends when the binding exists. A bind
 //! after an unbind therefore has a new id, and copies the history again.
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_queue::Receipt;
 use leveret_topology::{ChangeBinding, ChangeTask, Command, QueueInfo, Refusal};
 use serde_json::{Value, json};

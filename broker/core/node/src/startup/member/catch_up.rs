@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
-use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, NodeUp};
 
 use super::files::ClusterFiles;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::NewMessage;
 use leveret_topology::{EVENT_EXCHANGE, LOG_EXCHANGE};
 

@@ -251,7 +251,7 @@ impl Messages {
             topology.check_routing_key(actor, Resource::exchange(vhost, exchange), key)
         });
         match checked {
-            Err(refusal) if refusal.reply_code == leveret_protocol::ReplyCode::AccessRefused => {
+            Err(refusal) if refusal.reply_code == leveret_amqp_codec::ReplyCode::AccessRefused => {
                 Ok(false)
             }
             other => other.map(|()| true),

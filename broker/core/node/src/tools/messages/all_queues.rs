@@ -8,8 +8,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_host::Age;
-use leveret_protocol::ReplyCode;
 use leveret_topology::{QueueId, QueueInfo, Refusal};
 use parking_lot::Mutex;
 use serde_json::{Value, json};

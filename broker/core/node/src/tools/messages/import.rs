@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use leveret_amqp_codec::PropertiesRef;
 use leveret_bytes::{NotText, decode_text};
-use leveret_protocol::PropertiesRef;
 use leveret_topology::{QueueInfo, Refusal};
 use serde::Deserialize;
 use serde_json::json;

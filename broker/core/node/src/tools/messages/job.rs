@@ -10,10 +10,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_audit::{Origin, Pending};
 use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
-use leveret_protocol::ReplyCode;
 use leveret_queue::{Receipt, Seq};
 use leveret_topology::{QueueInfo, QueueType, Refusal};
 use parking_lot::Mutex;

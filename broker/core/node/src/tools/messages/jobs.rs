@@ -401,7 +401,7 @@ impl Messages {
                 "{} has no job '{id:.32}'. A node forgets its finished jobs when it stops",
                 queue.resource()
             );
-            Refusal::new(leveret_protocol::ReplyCode::NotFound, text)
+            Refusal::new(leveret_amqp_codec::ReplyCode::NotFound, text)
         })
     }
 }

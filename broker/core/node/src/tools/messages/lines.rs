@@ -3,12 +3,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_amqp10_codec::{hidden_keys, without_hidden_keys};
-use leveret_protocol::field_table::{decode_table, encode_table_body};
-use leveret_protocol::properties::{
+use leveret_amqp_codec::field_table::{decode_table, encode_table_body};
+use leveret_amqp_codec::properties::{
     DELIVERY_MODE_PERSISTENT, NO_PROPERTIES, PropertiesEdit, Property, append_original,
 };
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
+use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef, ShortStr};
+use leveret_amqp10_codec::{hidden_keys, without_hidden_keys};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 

@@ -24,9 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_amqp_codec::{PropertiesRef, ReplyCode};
 use leveret_amqp10_codec::message::added::without_failures;
 use leveret_amqp10_codec::without_hidden_keys;
 use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
-use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{EntryBuilder, FIXED_OVERHEAD_BYTES, NewMessage, QueueId, Receipt};
 use leveret_topology::{Budget, DedupBy, Publication, QueueInfo, QueueType, Refusal, Routing};
 use litemap::LiteMap;

@@ -1,7 +1,7 @@
 //! Renders a message for a reader: JSON indented, and an oslo.messaging envelope unwrapped.
 
-use leveret_protocol::PropertiesRef;
-use leveret_protocol::properties::Property;
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::properties::Property;
 use leveret_topology::{QueueInfo, QueueType, arguments_to_json};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed};
-use leveret_protocol::ReplyCode;
 use serde_json::Value;
 use tokio::time::timeout;
 

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
+use leveret_amqp_codec::method::QueueDeclare;
 use leveret_client::amqp::{Closed, short};
-use leveret_protocol::ReplyCode;
-use leveret_protocol::method::QueueDeclare;
 use tokio::time::{Instant, sleep};
 
 use super::broker::Broker;

@@ -4,9 +4,9 @@
 
 use std::rc::Rc;
 
+use leveret_amqp_codec::Method;
+use leveret_amqp_codec::method::{BasicGet, QueueDeclare, QueueDelete};
 use leveret_client::amqp::{Client, CloseCause, Closed, Event, short};
-use leveret_protocol::Method;
-use leveret_protocol::method::{BasicGet, QueueDeclare, QueueDelete};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 

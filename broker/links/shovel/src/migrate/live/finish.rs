@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
+use leveret_amqp_codec::ReplyCode;
+use leveret_amqp_codec::method::ExchangeDelete;
 use leveret_client::amqp::{Closed, short};
-use leveret_protocol::ReplyCode;
-use leveret_protocol::method::ExchangeDelete;
 use leveret_topology::PIN_EXCHANGE;
 use tokio::time::{Instant, sleep};
 

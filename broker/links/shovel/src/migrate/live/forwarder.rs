@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use leveret_client::amqp::{Client, CloseCause, Closed, Delivery, short};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     BasicCancel, BasicConsume, BasicGet, BasicPublish, TxRollback, TxSelect,
 };
-use leveret_protocol::{FieldTable, Method, ReplyCode};
+use leveret_amqp_codec::{FieldTable, Method, ReplyCode};
+use leveret_client::amqp::{Client, CloseCause, Closed, Delivery, short};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_client::amqp::{Closed, short};
-use leveret_protocol::method::{
+use leveret_amqp_codec::method::{
     ExchangeBind, ExchangeDeclare, ExchangeUnbind, QueueBind, QueueDeclare, QueueUnbind,
 };
-use leveret_protocol::{FieldTable, Method};
+use leveret_amqp_codec::{FieldTable, Method};
+use leveret_client::amqp::{Closed, short};
 use leveret_topology::setting::{self, Setting, Tag};
 use leveret_topology::{PIN_EXCHANGE, table_from_json};
 use serde_json::{Value, json};
@@ -180,7 +180,7 @@ fn table(arguments: &Value) -> Result<FieldTable, Closed> {
     match arguments.as_object().map(table_from_json) {
         Some(Ok(table)) => Ok((*table).clone()),
         Some(Err(why)) => Err(Closed::Refused(
-            leveret_protocol::ReplyCode::PreconditionFailed.code(),
+            leveret_amqp_codec::ReplyCode::PreconditionFailed.code(),
             why,
         )),
         None => Ok(FieldTable::new()),

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leveret_amqp_codec::method::ExchangeDeclare;
 use leveret_client::amqp::{Closed, short};
-use leveret_protocol::method::ExchangeDeclare;
 use leveret_topology::PIN_EXCHANGE;
 use tokio::time::Instant;
 

@@ -3,9 +3,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use leveret_amqp_codec::FieldTable;
+use leveret_amqp_codec::method::BasicPublish;
 use leveret_client::amqp::{Closed, Delivery, short};
-use leveret_protocol::FieldTable;
-use leveret_protocol::method::BasicPublish;
 use tokio::time::timeout;
 
 use super::broker::Broker;

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use leveret_amqp_codec::method::QueueDelete;
 use leveret_client::amqp::{Closed, short};
-use leveret_protocol::method::QueueDelete;
 use tokio::time::Instant;
 
 use super::broker::Broker;

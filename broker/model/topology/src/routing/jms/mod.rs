@@ -6,7 +6,7 @@ mod parse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use leveret_protocol::FieldValue;
+use leveret_amqp_codec::FieldValue;
 
 use super::targets::Targets;
 use super::{Cursor, Message, Target};

@@ -113,7 +113,7 @@ impl Cluster {
     fn declare_on(&mut self, names: &[&str]) -> GroupId {
         self.declare_with(1, |declare| {
             let names = names.iter().map(|name| (*name).into()).collect();
-            let names = leveret_protocol::FieldValue::Array(names);
+            let names = leveret_amqp_codec::FieldValue::Array(names);
             declare.arguments.insert("x-ha-policy", "nodes");
             declare.arguments.insert("x-ha-policy-params", names);
         });

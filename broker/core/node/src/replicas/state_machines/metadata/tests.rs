@@ -111,7 +111,7 @@ fn numbered(node: u64, number: u64, command: &Command) -> Bytes {
 
 #[test]
 fn too_deeply_nested_argument_is_refused() {
-    use leveret_protocol::FieldValue;
+    use leveret_amqp_codec::FieldValue;
     let deep = (0..500).fold(FieldValue::Int(1), |inner, _| {
         FieldValue::Array(vec![inner])
     });
@@ -124,7 +124,7 @@ fn too_deeply_nested_argument_is_refused() {
 
 #[test]
 fn too_large_argument_is_refused() {
-    use leveret_protocol::field_table::{FieldValue, TABLE_SIZE_MAX};
+    use leveret_amqp_codec::field_table::{FieldValue, TABLE_SIZE_MAX};
     let large = FieldValue::Array(vec![FieldValue::LongStr(vec![b'a'; TABLE_SIZE_MAX])]);
     let mut declare = leveret_topology::DeclareQueue::new("/", "q");
     declare.arguments.insert("large", large);

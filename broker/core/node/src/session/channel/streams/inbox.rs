@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use leveret_protocol::FieldTable;
+use leveret_amqp_codec::FieldTable;
 use leveret_queue::{Delivery, Link, MemberLink, Membership, Message, Start, Waiter};
 use parking_lot::Mutex;
 

@@ -17,7 +17,7 @@ mod tracking;
 
 use std::sync::Arc;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_queue::Start;
 use leveret_topology::{Permission, QueueInfo, QueueType, Resource};
 

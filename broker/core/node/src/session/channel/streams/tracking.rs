@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_protocol::ReplyCode;
+use leveret_amqp_codec::ReplyCode;
 use leveret_queue::{StreamAnswer, StreamQuery, StreamStats};
 use leveret_topology::{Permission, QueueInfo};
 
