@@ -67,9 +67,10 @@ pub fn hurried() -> bool {
 /// # Errors
 /// A signal came.
 pub fn check() -> Result<()> {
-    match asked() {
-        true => Err(Error::Failed("ended by a signal".into())),
-        false => Ok(()),
+    if asked() {
+        Err(Error::Failed("ended by a signal".into()))
+    } else {
+        Ok(())
     }
 }
 

@@ -306,9 +306,10 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
         leave_skipped: matches.get_flag("leave-skipped"),
         allow_drops: matches.get_flag("allow-drops"),
     };
-    match matches.get_flag("live") {
-        true => leveret_shovel::migrate::run_live(&options, matches.get_flag("finish")),
-        false => leveret_shovel::migrate::run(&options),
+    if matches.get_flag("live") {
+        leveret_shovel::migrate::run_live(&options, matches.get_flag("finish"))
+    } else {
+        leveret_shovel::migrate::run(&options)
     }
 }
 

@@ -63,9 +63,10 @@ fn launcher() -> Launcher {
         }
     }
     let program = std::env::args_os().next().unwrap_or_default();
-    match Path::new(&program).ends_with("rabbitmq-server") {
-        true => Launcher::RabbitmqServer,
-        false => Launcher::Unknown,
+    if Path::new(&program).ends_with("rabbitmq-server") {
+        Launcher::RabbitmqServer
+    } else {
+        Launcher::Unknown
     }
 }
 

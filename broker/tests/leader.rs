@@ -20,7 +20,7 @@ use leveret_replication::leader::{
     ACKS_HELD_MS, DeleteStep, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
     SETTLES_HELD_MS,
 };
-use leveret_replication::session::{Leader, Refused, Session};
+use leveret_replication::session::{GroupSession, Leader, Refused};
 use leveret_replication::{
     Attach, BatchContent, BodyStore, Claim, Forwarding, FromLeader, GroupHost, InitialCredit,
     LeasePeriod, RefusedPublishes, SettleMode, Settlement, ToLeader, Transport,
@@ -341,7 +341,7 @@ impl Group {
     }
 
     /// Passes the leader's messages to a session.
-    fn told_to(&self, session: &Session, id: SessionId) {
+    fn told_to(&self, session: &GroupSession, id: SessionId) {
         for (to, down) in std::mem::take(&mut *self.world.told.lock()) {
             if to == id {
                 session.receive(self.leader, down);
@@ -755,9 +755,10 @@ fn awaited_settles_and_ending_consumers_release_held_acks() {
     for is_release in [false, true] {
         let (group, session) = claimed();
         unawaited_ack(&group.group, session, 1);
-        match is_release {
-            true => group.hears(session, ToLeader::Release { key: 7 }),
-            false => group.settles(session, 2, NOW_MS),
+        if is_release {
+            group.hears(session, ToLeader::Release { key: 7 })
+        } else {
+            group.settles(session, 2, NOW_MS)
         }
         unawaited_ack(&group.group, session, if is_release { 2 } else { 3 });
         assert_eq!(group.group.next_timer_ms(), NOW_MS + SETTLES_HELD_MS);
@@ -1032,9 +1033,9 @@ fn consuming(
     id: SessionId,
     client: &Arc<Client>,
     no_ack: bool,
-) -> (Session, Arc<Line>, Arc<PendingReply>) {
+) -> (GroupSession, Arc<Line>, Arc<PendingReply>) {
     let line = Arc::new(Line::default());
-    let consumes = Session::new(id, 256, line.clone() as Arc<dyn Transport>);
+    let consumes = GroupSession::new(id, 256, line.clone() as Arc<dyn Transport>);
     consumes.set_leader(Some(group.leader));
     let spec = ConsumerSpec {
         no_ack,
@@ -1645,14 +1646,14 @@ fn refusals_survive_a_leader_change() {
 /// A publishing session, and its messages to the leader.
 struct Publisher {
     id: SessionId,
-    session: Session,
+    session: GroupSession,
     line: Arc<Line>,
 }
 
 impl Publisher {
     fn new(group: &Group) -> Publisher {
         let (id, line) = (session(2, 1), Arc::new(Line::default()));
-        let session = Session::new(id, 256, line.clone() as Arc<dyn Transport>);
+        let session = GroupSession::new(id, 256, line.clone() as Arc<dyn Transport>);
         session.set_leader(Some(group.leader));
         Publisher { id, session, line }
     }
@@ -1896,7 +1897,7 @@ fn reattach_over_a_new_link_keeps_the_consumers() {
 fn queue_with_a_pending_consume_is_not_unused() {
     let mut group = Group::leading(&[2]);
     let (id, line) = (session(2, 1), Arc::new(Line::default()));
-    let consumes = Session::new(id, 256, line.clone() as Arc<dyn Transport>);
+    let consumes = GroupSession::new(id, 256, line.clone() as Arc<dyn Transport>);
     let spec = ConsumerSpec::new(Arc::new(()), 1);
     let ticket = PendingReply::new(Question::Attach, Arc::default());
     consumes.attach(SHORT_LIVED, spec, false, &ticket);

@@ -21,7 +21,7 @@ use common::NoReplica;
 use common::network::Router;
 use leveret_cluster::raft::group::{GroupConfig, RaftGroup, Role};
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
-use leveret_cluster::raft::state_machine::{Committed, Machine};
+use leveret_cluster::raft::state_machine::{Committed, ReplicatedState};
 use leveret_cluster::raft::types::{Payload, member_id};
 use leveret_cluster::{LogStore, LogStoreConfig, Mode};
 use leveret_storage::disk::{Disk, HostDisk};
@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 #[derive(Default)]
 struct Count(u64);
 
-impl Machine for Count {
+impl ReplicatedState for Count {
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
         self.0 += entries.map(|entry| entry.data.len() as u64).sum::<u64>();
     }

@@ -78,17 +78,19 @@ impl Timings {
     /// is two writes in a row, which makes four syncs; the fifth is the margin.
     pub(crate) fn allowance(&self) -> Duration {
         let allowance = self.majority_sync().min(SYNC_MAX) * 5 + self.bounded_round_trip() * 4;
-        match allowance < ALLOWANCE_MIN {
-            true => Duration::ZERO,
-            false => allowance,
+        if allowance < ALLOWANCE_MIN {
+            Duration::ZERO
+        } else {
+            allowance
         }
     }
 
     /// How long a reachable leader may be out of touch with its followers and keep its term.
     pub(crate) fn leader_allowance(&self) -> Duration {
-        match self.nodes.values().any(|node| node.is_busy) {
-            true => self.allowance().max(STUCK_TIMEOUT),
-            false => self.allowance(),
+        if self.nodes.values().any(|node| node.is_busy) {
+            self.allowance().max(STUCK_TIMEOUT)
+        } else {
+            self.allowance()
         }
     }
 }

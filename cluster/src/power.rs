@@ -88,11 +88,12 @@ impl Power {
         };
         let last = kept.as_ref().map_or(0, |kept| kept.epoch);
         let last = last.max(found.unwrap_or(0));
-        let epoch = match lost {
-            true => last.checked_add(1).ok_or_else(|| {
+        let epoch = if lost {
+            last.checked_add(1).ok_or_else(|| {
                 io::Error::other("the log epoch in the file `power` is at its maximum")
-            })?,
-            false => last,
+            })?
+        } else {
+            last
         };
         let now = Kept {
             epoch,

@@ -20,7 +20,7 @@ use leveret_cluster::raft::runtime::NodeRuntime;
 use leveret_cluster::raft::snapshot::{
     MemorySink, Received, SnapshotHandle, SnapshotSink, SnapshotSource, memory_source,
 };
-use leveret_cluster::raft::state_machine::{Committed, Machine, StateMachine};
+use leveret_cluster::raft::state_machine::{Committed, ReplicatedState, StateMachine};
 use leveret_cluster::raft::types::{
     Body, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TokioTypes, Vote, log_id,
 };
@@ -702,7 +702,7 @@ fn restart_after_snapshot_skips_truncated_entries() {
 /// A machine that relocates a message while its checkpoint is taken.
 struct Moving(Arc<LogStore>);
 
-impl Machine for Moving {
+impl ReplicatedState for Moving {
     fn apply(&mut self, _: &mut dyn Iterator<Item = Committed>) {}
 
     fn checkpoint(&mut self) -> Vec<u8> {

@@ -16,7 +16,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use crate::common::*;
 
 type Log = LogStorage<NodeRuntime>;
-type Machine = StateMachine<NodeRuntime, Remember>;
+type ReplicatedState = StateMachine<NodeRuntime, Remember>;
 
 struct Builder(GroupId);
 
@@ -28,8 +28,8 @@ impl Drop for Guard {
     }
 }
 
-impl StoreBuilder<TokioTypes, Log, Machine, Guard> for Builder {
-    async fn build(&self) -> Result<(Guard, Log, Machine), StorageError<TokioTypes>> {
+impl StoreBuilder<TokioTypes, Log, ReplicatedState, Guard> for Builder {
+    async fn build(&self) -> Result<(Guard, Log, ReplicatedState), StorageError<TokioTypes>> {
         let disk = sim(&SimDisk::new());
         let (store, _) = open(&disk, Path::new("n"), false);
         let log = RaftLog::new(
@@ -40,7 +40,7 @@ impl StoreBuilder<TokioTypes, Log, Machine, Guard> for Builder {
             Default::default(),
         );
         let (term, _) = <NodeRuntime as AsyncRuntime>::Watch::channel(None);
-        let (machine, _) = Machine::new(
+        let (machine, _) = ReplicatedState::new(
             Remember::default(),
             0,
             None,

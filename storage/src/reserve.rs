@@ -112,9 +112,10 @@ pub fn maintain_reserve(
     let sizes = names.filter_map(|name| file_bytes(disk, &checkpoints.join(name)));
     let checkpoint_bytes = CHECKPOINT_BYTES_MAX.min(2 * sizes.max().unwrap_or(0));
     let bytes = segment_bytes + checkpoint_bytes.saturating_sub(SMALL_FILES * SMALL_FILE_BYTES);
-    let count = match is_required || segment_bytes > 0 {
-        true => SMALL_FILES + bytes.div_ceil(FILE_BYTES),
-        false => 0,
+    let count = if is_required || segment_bytes > 0 {
+        SMALL_FILES + bytes.div_ceil(FILE_BYTES)
+    } else {
+        0
     };
     for number in numbers(disk, data_dir).filter(|number| *number >= count) {
         small::remove_if_present(disk, &path_of(data_dir, number))?;

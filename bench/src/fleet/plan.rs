@@ -232,12 +232,13 @@ impl Plan {
                         bind(queue, &self.prefix, queue),
                     ]);
                 }
-                let (arguments, offset) = match has_stream {
-                    true => (
+                let (arguments, offset) = if has_stream {
+                    (
                         vec![text("x-queue-type", "stream"), text("x-max-age", "1800s")],
                         vec![text("x-stream-offset", "last")],
-                    ),
-                    false => (self.arguments(true), Table::new()),
+                    )
+                } else {
+                    (self.arguments(true), Table::new())
                 };
                 let exchange = self.fanout_exchange(process);
                 steps.extend([

@@ -103,9 +103,10 @@ impl Client {
         let text = |key| table_text(&start, key).unwrap_or_default();
         // Leveret's own name and version: the others are RabbitMQ's, which clients go by.
         let platform = text("platform");
-        self.server = match platform.starts_with("Leveret ") {
-            true => platform,
-            false => format!("{} {}", text("product"), text("version")),
+        self.server = if platform.starts_with("Leveret ") {
+            platform
+        } else {
+            format!("{} {}", text("product"), text("version"))
         };
         self.server = self.server.trim().to_owned();
         let response = format!("\0{}\0{}", uri.user, uri.password);

@@ -328,9 +328,10 @@ fn dead_fanout(episode: &mut Episode<'_>) -> Result<()> {
     episode.hold();
     episode.hold();
     for (at, queue) in queues.iter().enumerate() {
-        match at < 2 {
-            true => episode.drain(queue, 0..count)?,
-            false => episode.wait_for_length(queue, count)?,
+        if at < 2 {
+            episode.drain(queue, 0..count)?
+        } else {
+            episode.wait_for_length(queue, count)?
         }
     }
     Ok(())

@@ -26,13 +26,17 @@ pub(super) fn run_here(node: &Node, request: &Request) -> Result<Handled, Failur
     super::readiness::check(node, request)?;
     let admin = node.admin();
     let guard = admin.begin(&request.verb).map_err(failure)?;
-    let handle = || match command.is(Property::ClusterWide) {
-        true => cluster_wide::run(node, request),
-        false => handle_local(node, request),
+    let handle = || {
+        if command.is(Property::ClusterWide) {
+            cluster_wide::run(node, request)
+        } else {
+            handle_local(node, request)
+        }
     };
-    let handled = match command.is(Property::ReadOnly) {
-        true => read_only(handle)?,
-        false => handle()?,
+    let handled = if command.is(Property::ReadOnly) {
+        read_only(handle)?
+    } else {
+        handle()?
     };
     if let Some(guard) = guard.filter(|_| handled.stop) {
         guard.hold_until_exit();
@@ -45,9 +49,10 @@ pub(super) fn run_here(node: &Node, request: &Request) -> Result<Handled, Failur
 /// ignore it, and run the command.
 fn refuse_dry_run_switch(request: &Request) -> Result<(), Failure> {
     let text = "nothing was done: send a dry run as the command 'dry_run'";
-    match request.flag("dry-run") {
-        true => Err(Failure::new(exit::USAGE, text)),
-        false => Ok(()),
+    if request.flag("dry-run") {
+        Err(Failure::new(exit::USAGE, text))
+    } else {
+        Ok(())
     }
 }
 

@@ -266,9 +266,10 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
         Ok(Ok(_)) => {}
     }
     if !line.ends_with(b"\n") {
-        let why = match line.len() >= REQUEST_BYTES_MAX {
-            true => format!("longer than {REQUEST_BYTES_MAX} bytes"),
-            false => "it does not end with a newline".to_owned(),
+        let why = if line.len() >= REQUEST_BYTES_MAX {
+            format!("longer than {REQUEST_BYTES_MAX} bytes")
+        } else {
+            "it does not end with a newline".to_owned()
         };
         return Err(malformed(why));
     }

@@ -200,9 +200,10 @@ fn zones(node: &Node) -> usize {
 
 fn guest(node: &Node) -> Option<Guest> {
     let topology = node.topology();
-    Some(match topology.user("guest")?.hash_of(b"guest").is_some() {
-        true => Guest::DefaultPassword,
-        false => Guest::OtherPassword,
+    Some(if topology.user("guest")?.hash_of(b"guest").is_some() {
+        Guest::DefaultPassword
+    } else {
+        Guest::OtherPassword
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_config::Protocol;
-use leveret_doctor::service::{Refusal, Service, Session, Step};
+use leveret_doctor::service::{Refusal, Service, SessionFacts, Step};
 use leveret_node::outbox::ChannelReport;
 use leveret_node::session::{Holds, RefusedStep};
 use leveret_node::{ConnectionInfo, Node};
@@ -139,11 +139,11 @@ fn session(
     node: &Node,
     (info, channels, holds): (&ConnectionInfo, &[ChannelReport], &Holds),
     window_s: u64,
-) -> Session {
-    let mut session = Session {
+) -> SessionFacts {
+    let mut session = SessionFacts {
         pid: leveret_stats::pid(node.name(), info.id, 0),
         wait: holds.wait.map(|(ms, what)| (ms, what.to_owned())),
-        ..Session::default()
+        ..SessionFacts::default()
     };
     for consumer in channels.iter().flat_map(|channel| &channel.consumers) {
         session.closing_discards |=

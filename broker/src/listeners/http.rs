@@ -212,9 +212,10 @@ fn record_addresses(node: &Node, all: &[(Endpoint, Option<Serving>)]) {
     let mut addresses = Vec::new();
     for (endpoint, serving) in all {
         for local in serving.iter().flat_map(Serving::local_addrs) {
-            let protocol = match local.tls {
-                true => endpoint.protocol.replacen("http", "https", 1),
-                false => endpoint.protocol.to_owned(),
+            let protocol = if local.tls {
+                endpoint.protocol.replacen("http", "https", 1)
+            } else {
+                endpoint.protocol.to_owned()
             };
             addresses.push((local.address, protocol));
         }

@@ -230,9 +230,12 @@ impl LocalCluster {
     fn hints(&self) -> String {
         let program = std::env::args_os().next().map(PathBuf::from);
         let program = quoted(&program.unwrap_or_else(|| "leveret".into()));
-        let option = |name: &str| match self.dir == Path::new(DEFAULT_DIR) {
-            true => String::new(),
-            false => format!(" --{name} {}", quoted(&self.dir)),
+        let option = |name: &str| {
+            if self.dir == Path::new(DEFAULT_DIR) {
+                String::new()
+            } else {
+                format!(" --{name} {}", quoted(&self.dir))
+            }
         };
         let (dir, data_dir, number) = (option("dir"), option("data-dir"), self.nodes.min(2));
         format!(
@@ -313,12 +316,13 @@ impl LocalCluster {
 /// Quotes a path for a shell, if it needs that.
 fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy();
-    match text
+    if text
         .chars()
         .all(|c| c.is_alphanumeric() || "/._-".contains(c))
     {
-        true => text.into_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+        text.into_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

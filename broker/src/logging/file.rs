@@ -102,9 +102,10 @@ impl LogFile {
         for number in (0..(0..count).find(is_free).unwrap_or(count)).rev() {
             let moves = names(number).into_iter().zip(names(number + 1));
             for (from, to) in moves.filter(|(from, _)| from.exists()) {
-                match number + 1 < count {
-                    true => fs::rename(from, to)?,
-                    false => fs::remove_file(from)?,
+                if number + 1 < count {
+                    fs::rename(from, to)?
+                } else {
+                    fs::remove_file(from)?
                 }
             }
         }

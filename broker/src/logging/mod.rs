@@ -252,9 +252,10 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
             has_colors: log.console_colors && std::io::stdout().is_terminal(),
             ..Style::of(config, "console", log.console_format)
         };
-        let writer = match log.console_stderr {
-            true => LogThread::start(std::io::stderr)?,
-            false => LogThread::start(std::io::stdout)?,
+        let writer = if log.console_stderr {
+            LogThread::start(std::io::stderr)?
+        } else {
+            LogThread::start(std::io::stdout)?
         };
         layers.push(layer(style, writer, lines));
     }

@@ -74,9 +74,10 @@ impl Syslog {
             thread: LogThread::start(std::sync::Mutex::new(sender))?,
             facility: server.facility,
             is_rfc_5424,
-            origin: match is_rfc_5424 {
-                true => format!("{host} {name} {pid} - -"),
-                false => format!("{host} {name}[{pid}]:"),
+            origin: if is_rfc_5424 {
+                format!("{host} {name} {pid} - -")
+            } else {
+                format!("{host} {name}[{pid}]:")
             },
         })
     }
@@ -105,12 +106,13 @@ impl Write for Line<'_> {
             is_rfc_5424,
             origin,
         } = self.0;
-        let time = match is_rfc_5424 {
-            true => format!(
+        let time = if *is_rfc_5424 {
+            format!(
                 "1 {}",
                 Utc::now().to_rfc3339_opts(SecondsFormat::Micros, true)
-            ),
-            false => Local::now().format("%b %e %T").to_string(),
+            )
+        } else {
+            Local::now().format("%b %e %T").to_string()
         };
         let (priority, text) = (
             8 * facility + severity(self.1),

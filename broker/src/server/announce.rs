@@ -33,9 +33,10 @@ pub(super) fn started(node: &Node, accepts_clients: bool) {
 
 /// The URL of the page at a listener. `host` stands in for a wildcard address.
 fn page_url(scheme: &str, address: SocketAddr, host: &str, prefix: &str) -> String {
-    let authority = match address.ip().is_unspecified() {
-        true => format!("{host}:{}", address.port()),
-        false => address.to_string(),
+    let authority = if address.ip().is_unspecified() {
+        format!("{host}:{}", address.port())
+    } else {
+        address.to_string()
     };
     match prefix.trim_matches('/') {
         "" => format!("{scheme}://{authority}/"),

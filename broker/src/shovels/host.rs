@@ -27,9 +27,10 @@ impl InProcess {
 impl InProcess {
     /// A static shovel has no virtual host. Every node runs its own, with its own position.
     fn shovel_id(&self, vhost: &str, name: &str) -> ShovelId {
-        match vhost.is_empty() {
-            true => ShovelId::new(vhost, &format!("{name} {}", self.node.name())),
-            false => ShovelId::new(vhost, name),
+        if vhost.is_empty() {
+            ShovelId::new(vhost, &format!("{name} {}", self.node.name()))
+        } else {
+            ShovelId::new(vhost, name)
         }
     }
 }

@@ -242,9 +242,10 @@ pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_jso
 
 /// The named node's login counts, or `None` if it does not answer.
 pub fn logins_of(node: &Node, name: &str, by_source: bool) -> Option<Vec<LoginReport>> {
-    match name == node.name() {
-        true => Some(node.logins().report(by_source)),
-        false => ask_one(node, name, &StatusQuery::Logins { by_source }),
+    if name == node.name() {
+        Some(node.logins().report(by_source))
+    } else {
+        ask_one(node, name, &StatusQuery::Logins { by_source })
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use leveret_cluster::raft::group::{GroupConfig, StartError};
 use leveret_cluster::raft::network::GroupNetwork;
 use leveret_cluster::raft::node::{self, NodeGroup};
-use leveret_cluster::raft::state_machine::Machine;
+use leveret_cluster::raft::state_machine::ReplicatedState;
 use leveret_cluster::{LogStore, RecoveredGroup};
 
 /// The start of a group.
@@ -23,7 +23,7 @@ pub fn start_group(
     config: GroupConfig,
     store: Arc<LogStore>,
     recovered: RecoveredGroup,
-    machine: Box<dyn Machine>,
+    machine: Box<dyn ReplicatedState>,
     network: GroupNetwork,
 ) -> Starting {
     Box::pin(node::start_group(

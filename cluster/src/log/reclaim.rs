@@ -101,7 +101,7 @@ fn checkpoint(store: &LogStore, group: &dyn Reclaim) -> Result<Snapshot, Reclaim
 
 /// The outcome of a [`round`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Round {
+pub struct ReclaimReport {
     /// Bytes of the checkpoints written.
     pub checkpoint_bytes: u64,
     /// Segments removed.
@@ -145,8 +145,8 @@ pub fn round(
     groups: &[&dyn Reclaim],
     compactor: &Compactor,
     relocate_bytes_max: u64,
-) -> Result<Round, ReclaimError> {
-    let mut round = Round::default();
+) -> Result<ReclaimReport, ReclaimError> {
+    let mut round = ReclaimReport::default();
     let mut covered = Location::NONE;
     let mut live: BTreeMap<u32, Live> = BTreeMap::new();
     let mut by_group: Vec<(usize, BTreeMap<u32, Live>)> = Vec::new();

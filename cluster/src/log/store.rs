@@ -235,9 +235,10 @@ impl LogStore {
         // A group without a checkpoint needs the whole journal. Every group has one after the first
         // round. A standalone node writes the metadata checkpoint last in a round; a cluster node
         // writes a marker, and a Raft group writes a checkpoint before it starts.
-        let all_checkpointed = match mode.clustered {
-            true => round,
-            false => covers.contains_key(&crate::METADATA_GROUP),
+        let all_checkpointed = if mode.clustered {
+            round
+        } else {
+            covers.contains_key(&crate::METADATA_GROUP)
         };
         let from = if all_checkpointed {
             covers.values().copied().min().unwrap_or(Location::ZERO)
@@ -296,9 +297,10 @@ impl LogStore {
             }
             replica.replay(group, record)
         };
-        let open = match mode.manual {
-            true => Journal::open_manual,
-            false => Journal::open,
+        let open = if mode.manual {
+            Journal::open_manual
+        } else {
+            Journal::open
         };
         let (journal, report) = open(journal_config, Arc::clone(&disk), events, from, &mut replay)?;
         if let Some(other) = restored.iter().find(|c| c.journal != journal.uuid()) {

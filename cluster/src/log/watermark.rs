@@ -11,9 +11,10 @@ use super::store::Mode;
 pub(super) fn resume(journal: &Journal, data_dir: &Path, mode: Mode) -> Result<(), JournalError> {
     let (disk, dir) = journal.directory();
     if !journal.has_watermark() {
-        let consequence = match mode.clustered {
-            true => "this node compares its logs with its peers' before it votes",
-            false => "if the journal's last records were damaged too, their messages are lost",
+        let consequence = if mode.clustered {
+            "this node compares its logs with its peers' before it votes"
+        } else {
+            "if the journal's last records were damaged too, their messages are lost"
         };
         tracing::error!(
             dir = %dir.display(),

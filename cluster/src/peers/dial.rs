@@ -558,9 +558,12 @@ mod tests {
         let (here, _) = node("a@h").await;
         let (other, before) = node("b@h").await;
         let (wanted, address) = node("c@h").await;
-        let judge = |hello: &Hello| match hello.name == address.name {
-            true => Ok(()),
-            false => Err("another node".to_owned()),
+        let judge = |hello: &Hello| {
+            if hello.name == address.name {
+                Ok(())
+            } else {
+                Err("another node".to_owned())
+            }
         };
         let mut known = Some(SocketAddr::from(([127, 0, 0, 1], before.port)));
         let mut found = Vec::new();

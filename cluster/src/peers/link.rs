@@ -168,9 +168,12 @@ impl Link {
             ..Header::default()
         };
         let sender = self.sender();
-        let queue = |frame: OutFrame| match may_delay {
-            true => sender.try_send_later(Lane::Bulk, frame.in_sequence(sequence)),
-            false => sender.try_send(Lane::Bulk, frame.in_sequence(sequence)),
+        let queue = |frame: OutFrame| {
+            if may_delay {
+                sender.try_send_later(Lane::Bulk, frame.in_sequence(sequence))
+            } else {
+                sender.try_send(Lane::Bulk, frame.in_sequence(sequence))
+            }
         };
         self.0.repeats.send(sender, header, body.into(), &queue)
     }

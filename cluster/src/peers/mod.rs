@@ -166,14 +166,15 @@ impl Inner {
                     hello.name
                 ));
             }
-            return Err(match entries.is_empty() {
-                true => format!("{} {}", me.name, NotReady::NoMembers.text()),
-                false => format!(
+            return Err(if entries.is_empty() {
+                format!("{} {}", me.name, NotReady::NoMembers.text())
+            } else {
+                format!(
                     "{} {} {}",
                     me.name,
                     NotReady::UnknownMember.text(),
                     hello.node
-                ),
+                )
             });
         };
         if entry.peer.address.name != hello.name {

@@ -4,7 +4,7 @@ use leveret_storage::Histogram;
 use openraft::rt::{AsyncRuntime, WatchReceiver};
 
 use super::group::RaftGroup;
-use super::state_machine::Machine;
+use super::state_machine::ReplicatedState;
 use super::types::{MemberId, Term};
 
 /// One member's current view of a group. Log indexes are 0 before the first entry.
@@ -35,7 +35,7 @@ pub struct Figures {
     pub commit_recent_us: u64,
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Returns the group's current metrics.
     pub fn figures(&self) -> Figures {
         let metrics = self.raft().metrics();
@@ -46,9 +46,10 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         for (member, matched) in metrics.replication.iter().flatten() {
             let matched = matched.as_ref().map_or(0, |id| id.index);
             let lag = last_log_index.saturating_sub(matched);
-            match *member == own {
-                true => own_lag = lag,
-                false => lags.push((*member, lag)),
+            if *member == own {
+                own_lag = lag
+            } else {
+                lags.push((*member, lag))
             }
         }
         let (commit_us, commit_recent_us) = self.commit_us();

@@ -11,17 +11,17 @@ use super::group::{GroupConfig, RaftGroup, StartError};
 use super::network::GroupNetwork;
 use super::runtime::NodeRuntime;
 use super::snapshot::{SnapshotSink, SnapshotSource};
-use super::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
+use super::state_machine::{Committed, PendingCheckpoint, ReplicatedState, Unapplied};
 use crate::{LogStore, METADATA_GROUP, RecoveredGroup};
 
 /// A group of a node, whatever its state machine is.
 pub type NodeGroup = RaftGroup<NodeRuntime, AnyMachine>;
 
 /// A state machine of whatever kind. A type of its own: openraft's futures cannot be shown to be
-/// `Send` over a bare `Box<dyn Machine>`.
-pub struct AnyMachine(pub Box<dyn Machine>);
+/// `Send` over a bare `Box<dyn ReplicatedState>`.
+pub struct AnyMachine(pub Box<dyn ReplicatedState>);
 
-impl Machine for AnyMachine {
+impl ReplicatedState for AnyMachine {
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
         self.0.apply(entries);
     }
@@ -65,7 +65,7 @@ pub async fn start_group(
     config: GroupConfig,
     store: Arc<LogStore>,
     recovered: RecoveredGroup,
-    machine: Box<dyn Machine>,
+    machine: Box<dyn ReplicatedState>,
     network: GroupNetwork,
 ) -> Result<Arc<NodeGroup>, StartError> {
     let (group, members) = (config.group, network.clone());

@@ -16,7 +16,7 @@ use super::codec::encode_body;
 use super::group::RaftGroup;
 use super::log_index::LogIndex;
 use super::log_storage::RaftLog;
-use super::state_machine::{Committed, Machine};
+use super::state_machine::{Committed, ReplicatedState};
 use super::types::{Body, MemberId, Membership, StoredMembership, log_id};
 use crate::{GroupId, LogStore, RecoveredGroup};
 
@@ -55,7 +55,7 @@ impl LogStore {
     pub fn inherit_group(
         &self,
         log: &RaftLog,
-        machine: &mut dyn Machine,
+        machine: &mut dyn ReplicatedState,
         member: MemberId,
     ) -> io::Result<RecoveredGroup> {
         let (group, (disk, dir)) = (log.group(), self.checkpoint_dir());
@@ -107,7 +107,7 @@ impl LogStore {
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Starts an election in a seeded group without waiting for the election timeout, if this
     /// member may.
     pub async fn start_first_election(&self) {

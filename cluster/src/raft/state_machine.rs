@@ -1,6 +1,6 @@
 //! Applies a group's entries and writes its checkpoints.
 //!
-//! A [`Machine`] knows nothing of Raft except indexes and terms. [`StateMachine`] adapts it to
+//! A [`ReplicatedState`] knows nothing of Raft except indexes and terms. [`StateMachine`] adapts it to
 //! openraft. All calls come from one task, so they need no locking against each other.
 //!
 //! A machine starts from its last checkpoint. openraft reapplies later entries once it knows that
@@ -78,7 +78,7 @@ const UNAPPLIED_ADVICE: &str = "If other nodes run a newer release, upgrade this
 
 /// A machine's state at one moment, to be encoded on a thread that may block.
 pub trait PendingCheckpoint: Send + Sync {
-    /// Returns what [`Machine::checkpoint`] would have returned. Called at most once, and never
+    /// Returns what [`ReplicatedState::checkpoint`] would have returned. Called at most once, and never
     /// while another checkpoint of the group is being written.
     fn encode(&mut self) -> Vec<u8>;
 
@@ -100,7 +100,7 @@ impl Pending {
         Pending(Box::new(Vec::new()))
     }
 
-    fn of(machine: &mut impl Machine) -> Pending {
+    fn of(machine: &mut impl ReplicatedState) -> Pending {
         Pending(machine.begin_checkpoint())
     }
 
@@ -115,9 +115,9 @@ impl Pending {
 
 /// A replicated state machine. The same entries must produce the same state on every member, except
 /// for journal locations.
-pub trait Machine: Send + 'static {
+pub trait ReplicatedState: Send + 'static {
     /// Applies entries in order. It stops at an entry that it cannot apply, and reports that entry
-    /// through [`Machine::failure`]. Blank entries and memberships are not given to it, so indexes
+    /// through [`ReplicatedState::failure`]. Blank entries and memberships are not given to it, so indexes
     /// may leap.
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>);
 
@@ -136,7 +136,7 @@ pub trait Machine: Send + 'static {
         Box::new(self.checkpoint())
     }
 
-    /// Restores the result of [`Machine::checkpoint`]. Called at most once, before other methods.
+    /// Restores the result of [`ReplicatedState::checkpoint`]. Called at most once, before other methods.
     ///
     /// # Errors
     /// The state is malformed.
@@ -290,7 +290,7 @@ impl<R: AsyncRuntime> Writer<R> {
     }
 }
 
-/// Adapts a [`Machine`] to openraft.
+/// Adapts a [`ReplicatedState`] to openraft.
 pub struct StateMachine<R: AsyncRuntime, M> {
     /// The mutex only makes the machine `Sync` for openraft, and is never locked.
     machine: Mutex<M>,
@@ -315,7 +315,7 @@ impl<R: AsyncRuntime, M> fmt::Debug for StateMachine<R, M> {
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> StateMachine<R, M> {
     /// Restores `machine` from the checkpoint. If there is none, writes an empty one before
     /// returning, so that replay can skip the earlier journal for this group.
     ///
@@ -430,9 +430,10 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
     fn builder(&mut self, with_source: bool) -> Builder<R> {
         // Read the position before the state, so that replay covers anything applied in between.
         let mut position = self.writer.log.position();
-        let handle = match with_source {
-            true => self.outgoing(),
-            false => SnapshotHandle::Local,
+        let handle = if with_source {
+            self.outgoing()
+        } else {
+            SnapshotHandle::Local
         };
         let number = self.writer.state.begin();
         let state = Pending::of(self.machine.get_mut());
@@ -526,7 +527,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftStateMachine<Types<R>> for StateMachine<R, M> {
     type SnapshotData = SnapshotHandle;
     type SnapshotBuilder = Builder<R>;
 

@@ -15,7 +15,7 @@ use super::table::{Action, Finding, UnreadableEntry, decide};
 use super::{Salvage, Standing};
 use crate::raft::group::RaftGroup;
 use crate::raft::log_storage::{READ_BYTES_MAX, RaftLog};
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{LogId, MemberId, Membership, generation_of, log_id, node_of};
 use crate::timeouts::LEADER_LEASE;
 use crate::wire::hello::NodeId;
@@ -42,9 +42,12 @@ pub(super) fn previous_in_term(id: LogId, earlier: LogId) -> Option<LogId> {
 
 impl Source for &RaftLog {
     fn previous(&mut self, id: LogId) -> Option<LogId> {
-        self.with_index(|log| match log.id_of(id.index) == Some(id) {
-            true => log.id_of(id.index.checked_sub(1)?),
-            false => previous_in_term(id, log.last()?),
+        self.with_index(|log| {
+            if log.id_of(id.index) == Some(id) {
+                log.id_of(id.index.checked_sub(1)?)
+            } else {
+                previous_in_term(id, log.last()?)
+            }
         })
     }
 
@@ -84,7 +87,7 @@ impl Standing {
     ///
     /// If the encoded `request` shows that this node is an older copy, the answer does not let the
     /// peer cut its log, which may have the only copies of later entries.
-    pub fn answer_entries<R: AsyncRuntime, M: Machine>(
+    pub fn answer_entries<R: AsyncRuntime, M: ReplicatedState>(
         &self,
         raft: &RaftGroup<R, M>,
         salvage: Option<&Salvage>,
@@ -99,7 +102,7 @@ impl Standing {
     }
 }
 
-fn offer<R: AsyncRuntime, M: Machine>(
+fn offer<R: AsyncRuntime, M: ReplicatedState>(
     raft: &RaftGroup<R, M>,
     salvage: Option<&Salvage>,
     wanted: &WantedEntries,
@@ -248,7 +251,7 @@ pub enum Supplied {
 
 impl Unread {
     /// Takes the entries that were wanted since the last call and are still in the log.
-    pub fn take<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> Option<Unread> {
+    pub fn take<R: AsyncRuntime, M: ReplicatedState>(raft: &RaftGroup<R, M>) -> Option<Unread> {
         let mut ids = raft.log().fetched().take_wanted();
         raft.log().with_index(|log| {
             ids.retain(|id| id.index >= log.first_index() && log.id_of(id.index) == Some(*id));
@@ -269,7 +272,7 @@ impl Unread {
     }
 
     /// Hands the entries in the peers' answers to the group's readers.
-    pub fn supply<R: AsyncRuntime, M: Machine>(
+    pub fn supply<R: AsyncRuntime, M: ReplicatedState>(
         self,
         raft: &RaftGroup<R, M>,
         answers: &[(NodeId, Bytes)],

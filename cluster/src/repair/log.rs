@@ -209,9 +209,10 @@ impl PiecedLog {
 
     /// The entry to ask the peers for, unless the log is complete.
     pub(super) fn wanted(&self) -> Option<LogId> {
-        match self.lacks_checkpoint {
-            true => Some(log_id(0, 0)),
-            false => self.chain().err(),
+        if self.lacks_checkpoint {
+            Some(log_id(0, 0))
+        } else {
+            self.chain().err()
         }
     }
 
@@ -270,10 +271,14 @@ impl PiecedLog {
     /// has a longer log, on which the replacement depends. `answers` are those of all peers.
     pub(super) fn lost_entry(&self, answers: &[Offered]) -> Option<LogId> {
         let id = self.wanted().filter(|_| !self.lacks_checkpoint)?;
-        let lacks_it = |peer: &Offered| match peer.is_whole {
-            _ if peer.generation != self.generation() => peer.generation < self.generation(),
-            true => peer.last < Some(id),
-            false => peer.last <= self.last() && peer.first <= id.index,
+        let lacks_it = |peer: &Offered| {
+            if peer.generation != self.generation() {
+                peer.generation < self.generation()
+            } else if peer.is_whole {
+                peer.last < Some(id)
+            } else {
+                peer.last <= self.last() && peer.first <= id.index
+            }
         };
         let is_missing = matches!(self.payload(id), Payload::Missing);
         (is_missing && answers.iter().all(lacks_it)).then_some(id)

@@ -78,9 +78,10 @@ impl VersionRange {
         if self.overlaps(peer_range) {
             return Ok(());
         }
-        let (older, supported, required) = match self.max < peer_range.min {
-            true => (name, self.max, peer_range.min),
-            false => (peer, peer_range.max, self.min),
+        let (older, supported, required) = if self.max < peer_range.min {
+            (name, self.max, peer_range.min)
+        } else {
+            (peer, peer_range.max, self.min)
         };
         // The versions come first, because a handshake truncates long messages.
         Err(format!(
@@ -104,9 +105,10 @@ impl VersionRange {
 
 impl fmt::Display for VersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.min == self.max {
-            true => write!(f, "{}", self.min),
-            false => write!(f, "{} to {}", self.min, self.max),
+        if self.min == self.max {
+            write!(f, "{}", self.min)
+        } else {
+            write!(f, "{} to {}", self.min, self.max)
         }
     }
 }

@@ -71,9 +71,10 @@ impl Joiner {
         let mut header = frame.header;
         let last = header.flags & flags::LAST != 0;
         if header.flags & flags::PIECE == 0 {
-            return match last {
-                true => Err(FrameError::Flags(header.flags)),
-                false => Ok(Some(frame)),
+            return if last {
+                Err(FrameError::Flags(header.flags))
+            } else {
+                Ok(Some(frame))
             };
         }
         header.flags &= !(flags::PIECE | flags::LAST);

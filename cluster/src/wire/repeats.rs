@@ -67,9 +67,10 @@ impl Dictionary {
         self.bytes += range.len();
         // A delivered message is a buffer of its own, but keeps its whole entry of about 1 MiB.
         let is_small = range.len() < (256 << 10).max(buffer.len() / 2);
-        self.ranges.push_back(match is_small {
-            true => Bytes::copy_from_slice(range),
-            false => buffer.slice_ref(range),
+        self.ranges.push_back(if is_small {
+            Bytes::copy_from_slice(range)
+        } else {
+            buffer.slice_ref(range)
         });
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
-use leveret_cluster::raft::state_machine::{Committed, Machine};
+use leveret_cluster::raft::state_machine::{Committed, ReplicatedState};
 use leveret_cluster::{GroupId, LogStore, LogStoreConfig, Mode, Recovered, Replica};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
@@ -81,7 +81,7 @@ impl Remember {
     }
 }
 
-impl Machine for Remember {
+impl ReplicatedState for Remember {
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
         let mut applied = self.0.lock();
         for entry in entries {

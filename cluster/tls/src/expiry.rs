@@ -36,9 +36,10 @@ pub(crate) fn of_authorities(all: &[CertificateDer<'_>]) -> Option<i64> {
         let latest = ends.entry(subject).or_insert(end);
         *latest = end.max(*latest);
     }
-    match ends.len() > PRIVATE_CAS_MAX {
-        true => ends.into_values().max(),
-        false => ends.into_values().min(),
+    if ends.len() > PRIVATE_CAS_MAX {
+        ends.into_values().max()
+    } else {
+        ends.into_values().min()
     }
 }
 

@@ -120,9 +120,10 @@ impl<'a> ByteReader<'a> {
     #[inline]
     pub fn count(&mut self, size: usize) -> Result<usize, Invalid> {
         let count = self.u32()? as usize;
-        match count.saturating_mul(size) <= self.rest.len() {
-            true => Ok(count),
-            false => Err(Invalid(self.offset() - 4)),
+        if count.saturating_mul(size) <= self.rest.len() {
+            Ok(count)
+        } else {
+            Err(Invalid(self.offset() - 4))
         }
     }
 

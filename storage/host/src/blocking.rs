@@ -11,9 +11,10 @@ pub const LONG_BYTES: usize = 4 << 20;
 /// sockets and timers, including the heartbeats to other nodes.
 #[inline]
 pub fn run_blocking<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
-    match bytes >= LONG_BYTES && is_multi_threaded() {
-        true => tokio::task::block_in_place(work),
-        false => work(),
+    if bytes >= LONG_BYTES && is_multi_threaded() {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
     }
 }
 

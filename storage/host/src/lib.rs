@@ -63,7 +63,7 @@ pub trait Host: Send + Sync {
     fn disk(&self) -> Arc<dyn disk::Disk>;
 
     /// The machine's current properties.
-    fn machine(&self) -> machine::Machine;
+    fn machine(&self) -> machine::HostProperties;
 
     /// Starts a task.
     fn spawn(&self, task: Task);

@@ -8,7 +8,7 @@ use crate::os;
 
 /// The properties of a simulated machine.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub struct HostProperties {
     /// See [`host_name`].
     pub host_name: String,
     /// See [`boot_id`].
@@ -23,7 +23,7 @@ pub struct Machine {
     pub used_memory_bytes: u64,
 }
 
-fn simulated() -> Option<Machine> {
+fn simulated() -> Option<HostProperties> {
     crate::current().map(|host| host.machine())
 }
 

@@ -21,18 +21,20 @@ impl Condvar {
     /// Wakes at least one waiter.
     #[inline]
     pub fn notify_one(&self) {
-        match crate::is_simulated() {
-            true => self.simulated.notify_waiters(),
-            false => _ = self.real.notify_one(),
+        if crate::is_simulated() {
+            self.simulated.notify_waiters();
+        } else {
+            self.real.notify_one();
         }
     }
 
     /// Wakes all waiters.
     #[inline]
     pub fn notify_all(&self) {
-        match crate::is_simulated() {
-            true => self.simulated.notify_waiters(),
-            false => _ = self.real.notify_all(),
+        if crate::is_simulated() {
+            self.simulated.notify_waiters();
+        } else {
+            self.real.notify_all();
         }
     }
 

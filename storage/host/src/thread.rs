@@ -174,9 +174,10 @@ pub fn sleep(time: Duration) {
 
 /// Lets other threads run.
 pub fn yield_now() {
-    match crate::is_simulated() {
-        true => sleep(Duration::from_micros(1)),
-        false => std::thread::yield_now(),
+    if crate::is_simulated() {
+        sleep(Duration::from_micros(1))
+    } else {
+        std::thread::yield_now()
     }
 }
 

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant, SystemTime};
 /// The monotonic time. It agrees with `tokio::time::Instant::now`.
 #[inline]
 pub fn now() -> Instant {
-    match crate::is_simulated() {
-        true => tokio::time::Instant::now().into_std(),
-        false => Instant::now(),
+    if crate::is_simulated() {
+        tokio::time::Instant::now().into_std()
+    } else {
+        Instant::now()
     }
 }
 

@@ -709,9 +709,10 @@ impl Journal {
 
     /// The space that the writes to a segment need although its file is allocated.
     pub(crate) fn unreserved_segment_bytes(&self) -> u64 {
-        match self.shared.supply.copies_on_write() {
-            true => self.shared.config.segment_size_bytes.into(),
-            false => 0,
+        if self.shared.supply.copies_on_write() {
+            self.shared.config.segment_size_bytes.into()
+        } else {
+            0
         }
     }
 

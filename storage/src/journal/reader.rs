@@ -107,9 +107,10 @@ impl SegmentReader {
     }
 
     fn read(&self, buffer: &mut [u8], offset: usize) -> io::Result<()> {
-        match self.is_cached_only {
-            true => self.file.read_cached_at(buffer, offset as u64),
-            false => self.file.read_exact_at(buffer, offset as u64),
+        if self.is_cached_only {
+            self.file.read_cached_at(buffer, offset as u64)
+        } else {
+            self.file.read_exact_at(buffer, offset as u64)
         }
     }
 

@@ -383,9 +383,10 @@ impl Writer {
 
     /// The offset up to which the current segment is durable. Earlier segments are synced.
     fn durable_offset(&self) -> u32 {
-        match self.durable.segment() == self.segment.id {
-            true => self.durable.offset(),
-            false => SEGMENT_HEADER_BYTES,
+        if self.durable.segment() == self.segment.id {
+            self.durable.offset()
+        } else {
+            SEGMENT_HEADER_BYTES
         }
     }
 

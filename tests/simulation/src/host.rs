@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use leveret_host::machine::Machine;
+use leveret_host::machine::HostProperties;
 use leveret_host::net::Network;
 use leveret_host::thread::Thread;
 use leveret_host::{Host, Task};
@@ -132,9 +132,9 @@ impl Host for SimHost {
         Arc::new(TimedDisk(Arc::clone(&self.hardware)))
     }
 
-    fn machine(&self) -> Machine {
+    fn machine(&self) -> HostProperties {
         let hardware = self.hardware.lock();
-        Machine {
+        HostProperties {
             host_name: format!("n{}", self.machine),
             boot_id: format!("boot-{}-{}", self.machine, hardware.boots).into_bytes(),
             uptime: Duration::from_millis(kernel::now_ms() - hardware.booted_ms),

@@ -113,9 +113,10 @@ fn is_counted(metadata: &Metadata<'_>) -> bool {
 
 impl Subscriber for Logs {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        let is_wanted = match metadata.target().starts_with("leveret") {
-            true => *metadata.level() <= self.printed.max(LevelFilter::INFO),
-            false => self.printed == LevelFilter::TRACE && *metadata.level() <= Level::DEBUG,
+        let is_wanted = if metadata.target().starts_with("leveret") {
+            *metadata.level() <= self.printed.max(LevelFilter::INFO)
+        } else {
+            self.printed == LevelFilter::TRACE && *metadata.level() <= Level::DEBUG
         };
         metadata.is_event() && (is_wanted || metadata.target() == raft::TARGET)
     }

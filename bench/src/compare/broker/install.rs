@@ -91,9 +91,10 @@ impl Sources {
 /// Installs the package into `env`. Returns false if micromamba is missing.
 fn install(env: &Path) -> Result<bool> {
     // `create` would replace an environment that holds other packages.
-    let verb = match env.join("conda-meta").exists() {
-        true => "install",
-        false => "create",
+    let verb = if env.join("conda-meta").exists() {
+        "install"
+    } else {
+        "create"
     };
     let status = Command::new("micromamba")
         .args([verb, "-qy", "-c", "conda-forge", PACKAGE.trim(), "-p"])

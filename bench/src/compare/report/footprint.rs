@@ -78,20 +78,23 @@ impl Report<'_> {
                     let Some(value) = self.spread(&scenario, &broker, &[path]) else {
                         continue;
                     };
-                    let ratio = match more_is_better {
-                        true => ratio(Some(value), base),
-                        false => ratio(base, Some(value)),
+                    let ratio = if more_is_better {
+                        ratio(Some(value), base)
+                    } else {
+                        ratio(base, Some(value))
                     };
                     let text = value.text();
                     let is_rate = path.ends_with("rate_per_s") || path == "setup_per_s";
                     // What is drained was written before.
-                    let limits = match path.starts_with("drain") {
-                        true => &["socket"][..],
-                        false => &LIMITS,
+                    let limits = if path.starts_with("drain") {
+                        &["socket"][..]
+                    } else {
+                        &LIMITS
                     };
-                    let confirm = match path.starts_with("fill") {
-                        true => self.confirm(&scenario, &broker),
-                        false => String::new(),
+                    let confirm = if path.starts_with("fill") {
+                        self.confirm(&scenario, &broker)
+                    } else {
+                        String::new()
                     };
                     let rate = is_rate.then_some(value);
                     let shares = self.shares(&scenario, &broker, rate, limits);

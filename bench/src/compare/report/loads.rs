@@ -88,9 +88,10 @@ impl Report<'_> {
                 let row = format!(
                     "| {scenario} | {broker} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} |",
                     self.rounds(&scenario, &broker),
-                    match broker.starts_with("limit") {
-                        true => "",
-                        false => sent.words().0,
+                    if broker.starts_with("limit") {
+                        ""
+                    } else {
+                        sent.words().0
                     },
                     self.confirm(&scenario, &broker),
                     match my_rate {

@@ -109,10 +109,12 @@ impl Action {
             }
         }
         let given = switches.get("vhost").map(String::as_str);
-        action.vhost = match IN_VHOST.split(' ').any(|end| verb.ends_with(end)) {
-            true => given.unwrap_or("/").to_owned(),
-            false if verb.contains("_vhost") => action.object.clone(),
-            false => given.unwrap_or_default().to_owned(),
+        action.vhost = if IN_VHOST.split(' ').any(|end| verb.ends_with(end)) {
+            given.unwrap_or("/").to_owned()
+        } else if verb.contains("_vhost") {
+            action.object.clone()
+        } else {
+            given.unwrap_or_default().to_owned()
         };
         action
     }
@@ -131,9 +133,10 @@ impl Action {
                 _ => names.push(redact::text(value)),
             }
         }
-        action.object = match names.is_empty() {
-            true => action.vhost.clone(),
-            false => names.join(" "),
+        action.object = if names.is_empty() {
+            action.vhost.clone()
+        } else {
+            names.join(" ")
         };
         action
     }

@@ -170,9 +170,10 @@ fn printable(text: &str, bytes_max: usize) -> String {
             out.push('…');
             break;
         }
-        match c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            true => out.extend(c.escape_default()),
-            false => out.push(c),
+        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            out.extend(c.escape_default())
+        } else {
+            out.push(c)
         }
     }
     out

@@ -94,9 +94,12 @@ impl Pending {
         recorded_elsewhere();
         act_as(self.origin.clone(), || {
             let result = handler();
-            with_scope(|scope| match scope.is_recorded {
-                true => self.action = None,
-                false => self.note(&scope.notes.details),
+            with_scope(|scope| {
+                if scope.is_recorded {
+                    self.action = None
+                } else {
+                    self.note(&scope.notes.details)
+                }
             });
             result
         })

@@ -29,9 +29,10 @@ fn bare_uri(uri: &str) -> Option<String> {
 
 /// A text without credentials, if it contains a URI.
 pub(crate) fn text(text: &str) -> String {
-    match text.contains("://") {
-        true => bare_uri(text).unwrap_or_else(|| HIDDEN.to_owned()),
-        false => text.to_owned(),
+    if text.contains("://") {
+        bare_uri(text).unwrap_or_else(|| HIDDEN.to_owned())
+    } else {
+        text.to_owned()
     }
 }
 

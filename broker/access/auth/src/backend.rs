@@ -112,9 +112,10 @@ impl Grant {
 
     /// Refuses a grant whose token has expired.
     pub(crate) fn unexpired(self) -> Result<Grant, Denial> {
-        match self.expires_ms.is_some_and(|ms| ms <= now_ms()) {
-            true => Err(refused("the token has expired")),
-            false => Ok(self),
+        if self.expires_ms.is_some_and(|ms| ms <= now_ms()) {
+            Err(refused("the token has expired"))
+        } else {
+            Ok(self)
         }
     }
 }

@@ -134,9 +134,10 @@ impl Cached<dyn Backend> {
             &login.client_id,
         ));
         let ask = async {
-            let mut grant = match is_authn {
-                true => self.inner.authenticate(login).await?,
-                false => self.inner.authorize(login).await?,
+            let mut grant = if is_authn {
+                self.inner.authenticate(login).await?
+            } else {
+                self.inner.authorize(login).await?
             };
             // A token's decisions cost no request, and differ between the tokens of one user.
             if let Some(inner) = grant.authorizer.take_if(|_| !grant.is_token) {

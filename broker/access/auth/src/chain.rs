@@ -27,9 +27,10 @@ const RECHECKS_MAX: usize = 16;
 /// The name that a client gave, or nothing if it is too long or is a token. Some clients send their
 /// token as the name too, and names are logged.
 pub fn printable_name(name: &str) -> &str {
-    match looks_like_token(name.as_bytes()) || name.len() > NAME_BYTES_MAX {
-        true => "",
-        false => name,
+    if looks_like_token(name.as_bytes()) || name.len() > NAME_BYTES_MAX {
+        ""
+    } else {
+        name
     }
 }
 

@@ -59,9 +59,10 @@ impl Service {
     /// Returns the words after `allow`. A refusal holds the words after `deny`.
     async fn ask(&self, endpoint: &Endpoint, parameters: String) -> Result<String, Denial> {
         let request = async {
-            let call = match self.posts {
-                true => Call::Form(&parameters, None),
-                false => Call::Query(&parameters),
+            let call = if self.posts {
+                Call::Form(&parameters, None)
+            } else {
+                Call::Query(&parameters)
             };
             let response = endpoint.send(call).await?;
             if !matches!(response.status, 200 | 201) {

@@ -67,12 +67,13 @@ async fn bind_name(name: &str, port: u16, options: &TcpOptions) -> io::Result<Ve
     let sockets: Vec<_> = addresses
         .map(|address| bind_one(address, options))
         .collect::<io::Result<_>>()?;
-    match sockets.is_empty() {
-        true => Err(io::Error::new(
+    if sockets.is_empty() {
+        Err(io::Error::new(
             io::ErrorKind::NotFound,
             "the name has no address",
-        )),
-        false => Ok(sockets),
+        ))
+    } else {
+        Ok(sockets)
     }
 }
 
@@ -100,8 +101,9 @@ pub(crate) fn set_options(stream: &TcpStream, options: &TcpOptions) -> io::Resul
     if let Some(ms) = options.unread_timeout_ms {
         stream.set_user_timeout(std::time::Duration::from_millis(ms))?;
     }
-    match options.keepalive {
-        true => stream.configure(|socket| socket.set_keepalive(true)),
-        false => Ok(()),
+    if options.keepalive {
+        stream.configure(|socket| socket.set_keepalive(true))
+    } else {
+        Ok(())
     }
 }

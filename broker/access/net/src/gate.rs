@@ -56,9 +56,10 @@ impl Gate {
     /// lowest free number, so all lower descriptors are in use.
     fn limit(&self, descriptor: u64) -> (u64, Full) {
         let max = self.connection_max.unwrap_or(u64::MAX);
-        match max > descriptors::SHARE && descriptor >= (self.descriptors)() {
-            true => (descriptors::SHARE, Full::Descriptors),
-            false => (max, Full::Connections(max)),
+        if max > descriptors::SHARE && descriptor >= (self.descriptors)() {
+            (descriptors::SHARE, Full::Descriptors)
+        } else {
+            (max, Full::Connections(max))
         }
     }
 

@@ -1,7 +1,7 @@
 //! Replicated queues on top of Raft: sessions, group leaders and the protocol between them.
 //!
 //! A cluster spreads its queues over *queue groups*, each with its own Raft log. For every group, a
-//! node has a [`Session`], through which its connections use the group's queues, and a
+//! node has a [`GroupSession`], through which its connections use the group's queues, and a
 //! [`ReplicatedGroup`], which holds the replica and at times leads. This crate contains neither
 //! sockets nor Raft itself. The node supplies them through [`Transport`] and [`GroupHost`].
 //!
@@ -10,7 +10,7 @@
 //!
 //! # A publish
 //!
-//! 1. A connection calls [`Session::submit_for_client`]. The session numbers the batch, keeps it,
+//! 1. A connection calls [`GroupSession::submit_for_client`]. The session numbers the batch, keeps it,
 //!    and sends it to the leader (`session/mod.rs`).
 //! 2. The leader checks the term and the era (`leader/receive.rs`).
 //! 3. The queue machine assigns sequence numbers and applies length limits. The batch joins those
@@ -18,7 +18,7 @@
 //!    [`GroupHost::propose`] once the group lock is released (`leader/actions.rs`).
 //! 4. Raft commits the entry, and every member calls [`ReplicatedGroup::apply`] (`leader/raft.rs`).
 //!    The leader delivers the messages to consumers (`leader/link.rs`) and reports the commit.
-//! 5. The session drops the batch, advances [`Session::committed`] and wakes the
+//! 5. The session drops the batch, advances [`GroupSession::committed`] and wakes the
 //!    connection, which sends the confirm (`session/receive.rs`).
 //!
 //! Acks take the same path, but no client waits for them.
@@ -27,7 +27,7 @@
 //!
 //! 1. Raft elects a node, which calls [`ReplicatedGroup::become_leader`]. That builds a queue
 //!    machine from the replica and proposes the era's first entry (`leader/raft.rs`).
-//! 2. Every node learns of the leader and calls [`Session::set_leader`]. The session reports its
+//! 2. Every node learns of the leader and calls [`GroupSession::set_leader`]. The session reports its
 //!    consumers and their unacked messages, and resends its uncommitted batches and pending
 //!    requests (`session/reattach.rs`).
 //! 3. The replica knows each session's last applied batch, so the leader confirms a duplicate
@@ -49,10 +49,10 @@
 //! | [`index`] | the queues' index in files, on standalone nodes too |
 //! | [`lost`] | replaces log entries that no member can read |
 //!
-//! [`Session`]: session::Session
-//! [`Session::committed`]: session::Session::committed
-//! [`Session::set_leader`]: session::Session::set_leader
-//! [`Session::submit_for_client`]: session::Session::submit_for_client
+//! [`GroupSession`]: session::GroupSession
+//! [`GroupSession::committed`]: session::GroupSession::committed
+//! [`GroupSession::set_leader`]: session::GroupSession::set_leader
+//! [`GroupSession::submit_for_client`]: session::GroupSession::submit_for_client
 //! [`ReplicatedGroup`]: leader::ReplicatedGroup
 //! [`ReplicatedGroup::apply`]: leader::ReplicatedGroup::apply
 //! [`ReplicatedGroup::become_leader`]: leader::ReplicatedGroup::become_leader
@@ -87,7 +87,7 @@ pub mod transfer;
 pub use body_store::BodyStore;
 pub use budget::MemoryBudget;
 pub use leader::host::GroupHost;
-pub use leader::moves::{Bundle, GroupMoves, Outgoing, Round, Step, StepState};
+pub use leader::moves::{Bundle, CopyRound, GroupMoves, Outgoing, Step, StepState};
 pub use pins::{Pins, SegmentPin};
 pub use protocol::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, ConsumerKey, FromLeader,

@@ -48,9 +48,10 @@ impl Retries {
 
     /// Sets whether a queue [resends expired messages](leveret_queue::Store::resends_expired).
     pub fn set_resending(&self, queue: QueueId, is_resending: bool) {
-        match is_resending {
-            true => self.resending.write().insert(queue),
-            false => self.resending.write().remove(&queue),
+        if is_resending {
+            self.resending.write().insert(queue)
+        } else {
+            self.resending.write().remove(&queue)
         };
     }
 

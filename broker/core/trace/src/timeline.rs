@@ -251,9 +251,10 @@ impl Timeline {
                 queue,
                 seq,
             } => {
-                let to = match queues.is_empty() {
-                    true => "no queue".to_owned(),
-                    false => queues.join(", "),
+                let to = if queues.is_empty() {
+                    "no queue".to_owned()
+                } else {
+                    queues.join(", ")
                 };
                 let text = format!(
                     "{}: {why}, exchange '{exchange}', routed to {to}",

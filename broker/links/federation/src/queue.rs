@@ -105,9 +105,10 @@ pub(crate) async fn run(
             }
         } else if has_demand != is_consuming {
             (is_consuming, interval) = (!is_consuming, POLL_INTERVAL_MIN);
-            match is_consuming {
-                true => transfer.source().put(consume.clone()),
-                false => transfer.source().put(cancel.clone()),
+            if is_consuming {
+                transfer.source().put(consume.clone())
+            } else {
+                transfer.source().put(cancel.clone())
             }
         }
         timer.as_mut().reset(Instant::now() + interval);

@@ -52,9 +52,10 @@ pub async fn supervise(node: Arc<Node>, host: Arc<dyn Host>) {
     };
     loop {
         supervisor.tick();
-        let interval = match supervisor.plan.is_empty() {
-            true => IDLE_POLL_INTERVAL,
-            false => POLL_INTERVAL,
+        let interval = if supervisor.plan.is_empty() {
+            IDLE_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
         };
         tokio::time::sleep(interval).await;
         let is_idle = supervisor.plan.is_empty() && supervisor.removed.is_empty();

@@ -65,10 +65,12 @@ impl Upstream {
             text("queue-type").unwrap_or("classic"),
         );
         let uris = upstream_uris(value);
-        let problem = match validate(UPSTREAM, name, value).is_empty() {
-            _ if value.get(NEEDS_REVIEW).is_some() => Some(UNREVIEWED),
-            true => uris.is_empty().then_some(NO_URI),
-            false => Some(INVALID),
+        let problem = if value.get(NEEDS_REVIEW).is_some() {
+            Some(UNREVIEWED)
+        } else if validate(UPSTREAM, name, value).is_empty() {
+            uris.is_empty().then_some(NO_URI)
+        } else {
+            Some(INVALID)
         };
         let delay_s = number("reconnect-delay").unwrap_or(5.0);
         Upstream {

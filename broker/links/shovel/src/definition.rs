@@ -442,9 +442,10 @@ impl Definition {
     }
 
     fn kind(&self) -> &'static str {
-        match self.vhost.is_empty() {
-            true => "static",
-            false => "dynamic",
+        if self.vhost.is_empty() {
+            "static"
+        } else {
+            "dynamic"
         }
     }
 

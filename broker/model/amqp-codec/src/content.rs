@@ -98,9 +98,10 @@ impl<'a> ContentHeaderRef<'a> {
             return Err(ContentHeaderError::Weight { class_id });
         }
         let properties = cursor.rest();
-        match is_trusted {
-            true => validate_trusted(properties)?,
-            false => PropertiesRef::new(properties).validate()?,
+        if is_trusted {
+            validate_trusted(properties)?
+        } else {
+            PropertiesRef::new(properties).validate()?
         }
         Ok(ContentHeaderRef {
             class_id,

@@ -209,9 +209,10 @@ pub fn put_content(
 ) {
     let part_max = body_part_max(frame_max);
     // Most bodies fit into one frame, and a division is slow.
-    let body_frames = match body.len() <= part_max {
-        true => 1,
-        false => body.len().div_ceil(part_max),
+    let body_frames = if body.len() <= part_max {
+        1
+    } else {
+        body.len().div_ceil(part_max)
     };
     out.reserve(
         method.frame_size_max()

@@ -290,9 +290,10 @@ impl Call {
             Some(client) => format!("{} ({})", client.name, client.connection),
             None => "the service".to_owned(),
         };
-        let closed = match consumer.is_some_and(|client| context.closed.contains(&client.key())) {
-            true => " That connection has closed.",
-            false => "",
+        let closed = if consumer.is_some_and(|client| context.closed.contains(&client.key())) {
+            " That connection has closed."
+        } else {
+            ""
         };
         match outcome {
             Outcome::Queued => "Not delivered yet.".to_owned(),

@@ -131,12 +131,12 @@ impl Backlog {
     }
 
     pub(crate) fn feed(&self, from: Cursor, is_blocked: bool, now_us: u64) -> Feed {
-        let known = match from.started_us == self.first.started_us {
-            true => from
-                .number
+        let known = if from.started_us == self.first.started_us {
+            from.number
                 .saturating_sub(self.first.number)
-                .min(self.sightings.len() as u64),
-            false => 0,
+                .min(self.sightings.len() as u64)
+        } else {
+            0
         };
         let (mut clients, mut indexes) = (Vec::new(), BTreeMap::new());
         let mut index_of = |client: &Arc<Client>| {

@@ -217,9 +217,10 @@ fn series_index(all: &mut Vec<Series>, name: &RowName) -> usize {
         all.iter()
             .position(|series| series.queue == name.queue && series.method == name.method)
     };
-    let fallback = match all.len() < SERIES_MAX {
-        true => name.clone(),
-        false => RowName::new(OTHER, OTHER),
+    let fallback = if all.len() < SERIES_MAX {
+        name.clone()
+    } else {
+        RowName::new(OTHER, OTHER)
     };
     let found = find(name).or_else(|| find(&fallback));
     found.unwrap_or_else(|| {

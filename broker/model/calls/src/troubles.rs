@@ -23,7 +23,7 @@ const FAILING_PERCENT: u64 = 50;
 /// What has become of a call that was not answered quickly and well.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Fate {
+pub(crate) enum CallOutcome {
     /// The caller has waited for a second or more, and still waits.
     Open,
     /// The reply took a second or more, and came in time.
@@ -40,31 +40,31 @@ pub(crate) enum Fate {
     Unrouted,
 }
 
-impl Fate {
+impl CallOutcome {
     pub(crate) fn is_harmful(self) -> bool {
-        !matches!(self, Fate::Open | Fate::Slow)
+        !matches!(self, CallOutcome::Open | CallOutcome::Slow)
     }
 }
 
 impl Call {
     /// The call's fate, and when its caller stopped waiting. `None` if the call neither is a
     /// trouble nor can explain one.
-    pub(crate) fn fate(&self, now_us: u64) -> Option<(Fate, u64)> {
+    pub(crate) fn fate(&self, now_us: u64) -> Option<(CallOutcome, u64)> {
         let progress = &self.progress;
         let may_explain = self.request_id.is_some() && self.is_slow(now_us);
         match (progress.verdict, &progress.reply) {
-            _ if !self.is_routed => Some((Fate::Unrouted, progress.sent_us)),
+            _ if !self.is_routed => Some((CallOutcome::Unrouted, progress.sent_us)),
             (Some(Verdict::Unanswered), reply) => {
                 let fate = match (self.timely_consumer(), reply) {
-                    (None, _) => Fate::Unread,
-                    (Some(_), None) => Fate::Ignored,
-                    (Some(_), Some(_)) => Fate::Late,
+                    (None, _) => CallOutcome::Unread,
+                    (Some(_), None) => CallOutcome::Ignored,
+                    (Some(_), Some(_)) => CallOutcome::Late,
                 };
                 Some((fate, self.deadline_us()?))
             }
-            (_, Some(reply)) if self.has_fault() => Some((Fate::Failed, reply.at_us)),
-            (_, Some(reply)) => may_explain.then_some((Fate::Slow, reply.at_us)),
-            (None, None) => may_explain.then_some((Fate::Open, now_us)),
+            (_, Some(reply)) if self.has_fault() => Some((CallOutcome::Failed, reply.at_us)),
+            (_, Some(reply)) => may_explain.then_some((CallOutcome::Slow, reply.at_us)),
+            (None, None) => may_explain.then_some((CallOutcome::Open, now_us)),
             (Some(_), None) => None,
         }
     }
@@ -75,7 +75,7 @@ impl Call {
 pub(crate) struct TroubledCall {
     queue: String,
     method: String,
-    fate: Fate,
+    fate: CallOutcome,
     error: Option<String>,
     /// The hash of the request id.
     request: Option<u64>,
@@ -92,7 +92,12 @@ pub(crate) struct TroubledCall {
 }
 
 impl TroubledCall {
-    pub(crate) fn new(call: &Call, fate: Fate, end_us: u64, context: &Context) -> TroubledCall {
+    pub(crate) fn new(
+        call: &Call,
+        fate: CallOutcome,
+        end_us: u64,
+        context: &Context,
+    ) -> TroubledCall {
         let consumer = call.timely_consumer();
         let sent_us = call.progress.sent_us;
         TroubledCall {
@@ -189,14 +194,14 @@ impl ServiceTrouble {
                 .filter(|(_, call)| call.age_us <= window_us)
         };
         let mut failures = BTreeMap::<&str, usize>::new();
-        for (_, call) in recent().filter(|(_, call)| call.fate == Fate::Failed) {
+        for (_, call) in recent().filter(|(_, call)| call.fate == CallOutcome::Failed) {
             *failures.entry(&call.queue).or_default() += 1;
         }
         failures.retain(|queue, count| {
             *count >= FAILURES_MIN && failed_percent(queue) >= FAILING_PERCENT
         });
         let harmful = recent().filter(|(_, call)| match call.fate {
-            Fate::Failed => failures.contains_key(call.queue.as_str()),
+            CallOutcome::Failed => failures.contains_key(call.queue.as_str()),
             fate => fate.is_harmful(),
         });
         let chains = Chains::follow(&calls, harmful.map(|(at, _)| at).collect());
@@ -274,11 +279,11 @@ impl<'a> Chains<'a> {
     fn causes(&self, outer: &TroubledCall, candidates: &[usize]) -> Vec<usize> {
         let mut inner = Vec::from_iter(candidates.iter().copied().take(INNER_CALLS_MAX));
         inner.retain(|at| self.calls[*at].is_within(outer));
-        let has_failed = outer.fate == Fate::Failed;
+        let has_failed = outer.fate == CallOutcome::Failed;
         let explains = |at: &usize| match self.calls[*at].fate {
-            Fate::Failed => has_failed,
-            Fate::Open => !has_failed,
-            fate => fate != Fate::Slow,
+            CallOutcome::Failed => has_failed,
+            CallOutcome::Open => !has_failed,
+            fate => fate != CallOutcome::Slow,
         };
         if inner.iter().any(explains) {
             inner.retain(explains);
@@ -309,14 +314,14 @@ impl<'a> Chains<'a> {
                 trouble.method.clone_from(&call.method);
             }
             *match call.fate {
-                Fate::Open | Fate::Slow => &mut trouble.slow,
-                Fate::Failed => &mut trouble.failed,
-                Fate::Ignored | Fate::Late => &mut trouble.unanswered,
-                Fate::Unread => &mut trouble.unread,
-                Fate::Unrouted => &mut trouble.unrouted,
+                CallOutcome::Open | CallOutcome::Slow => &mut trouble.slow,
+                CallOutcome::Failed => &mut trouble.failed,
+                CallOutcome::Ignored | CallOutcome::Late => &mut trouble.unanswered,
+                CallOutcome::Unread => &mut trouble.unread,
+                CallOutcome::Unrouted => &mut trouble.unrouted,
             } += 1;
-            trouble.late_replies += u64::from(call.fate == Fate::Late);
-            if call.fate == Fate::Failed && trouble.error.is_none() {
+            trouble.late_replies += u64::from(call.fate == CallOutcome::Late);
+            if call.fate == CallOutcome::Failed && trouble.error.is_none() {
                 trouble.error.clone_from(&call.error);
             }
             if let Some(consumer) = &call.consumer {

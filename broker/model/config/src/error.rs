@@ -43,9 +43,10 @@ impl std::error::Error for ConfigError {}
 pub(crate) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        match c.is_control() || crate::reader::is_invisible(c) {
-            true => escaped.extend(c.escape_unicode()),
-            false => escaped.push(c),
+        if c.is_control() || crate::reader::is_invisible(c) {
+            escaped.extend(c.escape_unicode())
+        } else {
+            escaped.push(c)
         }
     }
     escaped

@@ -229,9 +229,10 @@ fn within(value: u64, low: u64, high: u64) -> Result<u64, WrongForm> {
 }
 
 fn digits(text: &str) -> Result<u64, WrongForm> {
-    match text.bytes().all(|b| b.is_ascii_digit()) {
-        true => text.parse().map_err(|_| WrongForm),
-        false => Err(WrongForm),
+    if text.bytes().all(|b| b.is_ascii_digit()) {
+        text.parse().map_err(|_| WrongForm)
+    } else {
+        Err(WrongForm)
     }
 }
 
@@ -364,9 +365,10 @@ fn host_name(text: &str) -> Result<String, WrongForm> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.' || c == '_';
     // A name of digits and dots alone is an address that is wrong.
     let named = text.chars().any(|c| c.is_ascii_alphabetic());
-    match named && text.len() <= 253 && text.chars().all(allowed) {
-        true => Ok(text.to_owned()),
-        false => Err(WrongForm),
+    if named && text.len() <= 253 && text.chars().all(allowed) {
+        Ok(text.to_owned())
+    } else {
+        Err(WrongForm)
     }
 }
 

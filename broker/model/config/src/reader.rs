@@ -211,9 +211,10 @@ fn read_value(text: &str) -> Result<String, &'static str> {
         .and_then(|rest| rest.split_once('\''))
     {
         let after = after.trim_start_matches(BLANK);
-        return match after.is_empty() || after.starts_with('#') {
-            true => Ok(quoted.to_owned()),
-            false => Err(AFTER_QUOTE),
+        return if after.is_empty() || after.starts_with('#') {
+            Ok(quoted.to_owned())
+        } else {
+            Err(AFTER_QUOTE)
         };
     }
     match without_comment(text) {
@@ -225,9 +226,10 @@ fn read_value(text: &str) -> Result<String, &'static str> {
 fn read_include(text: &str) -> Result<Item, &'static str> {
     let path = without_comment(text).trim_start_matches(BLANK);
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.*/".contains(c);
-    match !path.is_empty() && path.chars().all(allowed) {
-        true => Ok(Item::Include(path.to_owned())),
-        false => Err("a path to include has letters, digits, `-`, `_`, `.`, `*` and `/` only"),
+    if !path.is_empty() && path.chars().all(allowed) {
+        Ok(Item::Include(path.to_owned()))
+    } else {
+        Err("a path to include has letters, digits, `-`, `_`, `.`, `*` and `/` only")
     }
 }
 

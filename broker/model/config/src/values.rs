@@ -132,9 +132,10 @@ pub(crate) fn is_secret(key: &Key) -> bool {
 
 /// The error for an unset `name` in the value of `key`. The name may be a part of a secret.
 fn unset(key: &Key, name: &str) -> String {
-    let subject = match is_secret(key) {
-        true => "a name in `$(...)`".to_owned(),
-        false => format!("`$({name})`"),
+    let subject = if is_secret(key) {
+        "a name in `$(...)`".to_owned()
+    } else {
+        format!("`$({name})`")
     };
     format!(
         "{subject} is neither a key nor an environment variable that is set. Set it, or give a \

@@ -48,17 +48,19 @@ impl<'a> StateReader<'a> {
 
     /// The least bytes of a state.
     pub fn bytes_min(&self) -> usize {
-        match self.is_compact {
-            true => compact::STATE_BYTES_MIN,
-            false => PLAIN_STATE_BYTES_MIN,
+        if self.is_compact {
+            compact::STATE_BYTES_MIN
+        } else {
+            PLAIN_STATE_BYTES_MIN
         }
     }
 
     /// Decodes the state of one queue.
     pub fn read(&mut self, c: &mut ByteReader<'_>) -> Result<QueueState, EntryError> {
-        let state = match self.is_compact {
-            true => compact::decode_state(c, self.load)?,
-            false => decode_plain_state(c)?,
+        let state = if self.is_compact {
+            compact::decode_state(c, self.load)?
+        } else {
+            decode_plain_state(c)?
         };
         if state.bytes > state.bytes_max() {
             return c.malformed();

@@ -45,9 +45,10 @@ impl QueueClock {
     #[inline]
     pub(crate) fn to_steady(self, queue_ms: u64) -> u64 {
         let steady_ms = queue_ms.saturating_add_signed(self.shift_ms.saturating_neg());
-        match steady_ms < self.started_ms {
-            true => steady_ms.saturating_add(self.doubt_ms),
-            false => steady_ms,
+        if steady_ms < self.started_ms {
+            steady_ms.saturating_add(self.doubt_ms)
+        } else {
+            steady_ms
         }
     }
 

@@ -316,9 +316,10 @@ impl Consumer {
             last.map_or(0, |(number, _)| *number)
         };
         let lowest = self.stragglers.keys().next().map_or(self.base, |n| *n);
-        match from <= lowest {
-            true => numbers.start,
-            false => from.max(numbers.start),
+        if from <= lowest {
+            numbers.start
+        } else {
+            from.max(numbers.start)
         }
     }
 
@@ -487,9 +488,10 @@ impl Consumers {
             State::Standby
         };
         let consumer = Box::new(Consumer {
-            ack_reason: match spec.link.is_mover() {
-                true => Reason::Moved,
-                false => Reason::Acknowledged,
+            ack_reason: if spec.link.is_mover() {
+                Reason::Moved
+            } else {
+                Reason::Acknowledged
             },
             spec,
             generation,
@@ -659,9 +661,10 @@ impl Consumers {
         consumer.promised += 1;
         let (is_enough, state) = (consumer.promised >= PLACES_MAX, consumer.awaiting_grant());
         self.promised += 1;
-        match is_enough {
-            true => self.deactivate(index, state),
-            false => self.rotate(),
+        if is_enough {
+            self.deactivate(index, state)
+        } else {
+            self.rotate()
         }
     }
 

@@ -75,9 +75,10 @@ pub struct Retry {
 impl Retry {
     /// Whether a message waits after a delivery that failed, or after one that did not.
     pub(crate) fn applies(&self, has_failed: bool) -> bool {
-        match has_failed {
-            true => self.delays_failed,
-            false => self.delays_returned,
+        if has_failed {
+            self.delays_failed
+        } else {
+            self.delays_returned
         }
     }
 

@@ -136,13 +136,18 @@ impl Offers {
                 vec![message]
             };
             for message in &messages {
-                report(*queue, || match is_taken {
-                    true if passed_on.contains(&(op, slot)) => Event::PassedOn(*next, message),
-                    true => Event::Admitted(*next, message),
-                    false if duplicates.contains(&(op, slot)) => {
+                report(*queue, || {
+                    if is_taken {
+                        if passed_on.contains(&(op, slot)) {
+                            Event::PassedOn(*next, message)
+                        } else {
+                            Event::Admitted(*next, message)
+                        }
+                    } else if duplicates.contains(&(op, slot)) {
                         Event::Refused(Reason::Duplicate, message)
+                    } else {
+                        Event::Refused(Reason::MaxLen, message)
                     }
-                    false => Event::Refused(Reason::MaxLen, message),
                 });
                 *next = next.saturating_add(is_taken.into());
             }

@@ -162,9 +162,10 @@ impl Limiter {
     pub fn end_loan(&self) -> Vec<Waiter> {
         let mut loans = self.loans.lock().unwrap_or_else(PoisonError::into_inner);
         loans.open = loans.open.saturating_sub(1);
-        match loans.open == 0 && std::mem::take(&mut loans.is_awaited) {
-            true => self.take_waiters(),
-            false => Vec::new(),
+        if loans.open == 0 && std::mem::take(&mut loans.is_awaited) {
+            self.take_waiters()
+        } else {
+            Vec::new()
         }
     }
 

@@ -9,15 +9,15 @@ use smallvec::SmallVec;
 /// The messages of one prefetch.
 pub(crate) const BATCH_MESSAGES: usize = 32;
 
-pub(crate) type Batch<T> = SmallVec<T, BATCH_MESSAGES>;
+pub(crate) type Prefetched<T> = SmallVec<T, BATCH_MESSAGES>;
 
 /// Finds a batch of items, and then calls `read` for each in one short loop.
 #[inline(always)]
 pub(crate) fn prefetch<T: Copy, R>(
     items: impl Iterator<Item = T>,
     read: impl Fn(T) -> R,
-) -> Batch<T> {
-    let batch = Batch::from_iter(items.take(BATCH_MESSAGES));
+) -> Prefetched<T> {
+    let batch = Prefetched::from_iter(items.take(BATCH_MESSAGES));
     for item in &batch {
         std::hint::black_box(read(*item));
     }

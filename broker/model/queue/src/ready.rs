@@ -175,9 +175,10 @@ impl Ready {
         );
         for (at, level) in self.levels.iter_mut().enumerate() {
             let is_here = |hot: &Hot| usize::from(hot.level) == at;
-            let here: Vec<Hot> = match back.iter().all(is_here) {
-                true => std::mem::take(&mut back),
-                false => back.extract_if(.., |hot| is_here(hot)).collect(),
+            let here: Vec<Hot> = if back.iter().all(is_here) {
+                std::mem::take(&mut back)
+            } else {
+                back.extract_if(.., |hot| is_here(hot)).collect()
             };
             self.messages += here.len() as u64;
             if let Some(index) = self.dispatch.as_mut().and_then(|it| it.index.as_mut()) {

@@ -62,7 +62,7 @@ impl Applied {
 
 /// A replicated queue.
 #[derive(Clone, Debug)]
-struct Mirrored {
+struct QueueReplica {
     /// See [`Tracked`]. It is local to this node.
     changed_in: u64,
     max_priority: u8,
@@ -77,7 +77,7 @@ struct Mirrored {
 /// One node's copy of a queue group's replicated state.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
-    queues: QueueTable<Mirrored>,
+    queues: QueueTable<QueueReplica>,
     sessions: BTreeMap<SessionId, u64>,
     keys: SeenKeys,
     amendments: Amendments,
@@ -92,7 +92,7 @@ pub struct Replica {
 }
 
 /// The queues, whether their settled messages stay live, and their amendments.
-struct Queues<'a>(&'a mut QueueTable<Mirrored>, bool, &'a mut Amendments);
+struct Queues<'a>(&'a mut QueueTable<QueueReplica>, bool, &'a mut Amendments);
 
 impl Targets for Queues<'_> {
     #[inline]
@@ -126,7 +126,7 @@ impl Targets for Queues<'_> {
     }
 }
 
-impl Tracked for Mirrored {
+impl Tracked for QueueReplica {
     #[inline]
     fn changed_in(&mut self) -> &mut u64 {
         &mut self.changed_in
@@ -165,7 +165,7 @@ impl Replica {
     /// replicas equal. A queue created otherwise must exist before the first entry that refers to
     /// it.
     pub fn create(&mut self, id: QueueId, max_priority: u8) {
-        self.queues.entry(id).or_insert_with(|| Mirrored {
+        self.queues.entry(id).or_insert_with(|| QueueReplica {
             changed_in: 0,
             max_priority,
             used: false,
@@ -210,7 +210,7 @@ impl Replica {
 
     /// Allows for a lost entry, which may have marked any message as delivered.
     fn doubt_notes(&mut self) {
-        for Mirrored { state, notes, .. } in self.queues.values_mut() {
+        for QueueReplica { state, notes, .. } in self.queues.values_mut() {
             if let Some(notes) = notes {
                 (notes.planned, notes.horizon_ms) = (None, None);
                 state.delivered_end = state.delivered_end.max(state.next_seq);

@@ -295,9 +295,12 @@ impl RunSet {
         let below = |run: Run| run.end().min(end).saturating_sub(run.first);
         let (front, recent) = self.unpacked();
         let blocks = self.blocks().take_while(|block| block.first() < end);
-        let packed = blocks.map(|block| match block.end() <= end {
-            true => block.messages(),
-            false => block.runs().map(below).sum(),
+        let packed = blocks.map(|block| {
+            if block.end() <= end {
+                block.messages()
+            } else {
+                block.runs().map(below).sum()
+            }
         });
         let unpacked = front.iter().chain(recent).copied().map(below);
         unpacked.chain(packed).sum()
@@ -407,9 +410,10 @@ impl RunSet {
 
     /// Adds a set whose numbers are all above those of this one.
     pub fn append(&mut self, mut other: RunSet) {
-        match self.is_empty() {
-            true => *self = other,
-            false => other.move_front(Seq::MAX, self),
+        if self.is_empty() {
+            *self = other
+        } else {
+            other.move_front(Seq::MAX, self)
         }
     }
 

@@ -39,9 +39,10 @@ impl SettleCause {
     /// Encodes the cause into a delivery number, as [`SettleCause::split`] reads it.
     #[inline]
     pub fn join(self, number: u64, how: Settle) -> u64 {
-        match self == SettleCause::implied_by(how) {
-            true => number,
-            false => number | FAILED,
+        if self == SettleCause::implied_by(how) {
+            number
+        } else {
+            number | FAILED
         }
     }
 }

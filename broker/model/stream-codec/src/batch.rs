@@ -47,7 +47,7 @@ impl From<io::Error> for BatchError {
 
 /// A sub-entry batch as it is on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Batch<'a> {
+pub struct SubEntryBatch<'a> {
     pub compression: Compression,
     pub records: u16,
     /// The length of the messages, with four bytes more for each.
@@ -76,7 +76,7 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-impl<'a> Batch<'a> {
+impl<'a> SubEntryBatch<'a> {
     /// Packs messages. The batch's data replaces the contents of `buffer`.
     pub fn pack(
         compression: Compression,
@@ -92,7 +92,7 @@ impl<'a> Batch<'a> {
         }
         let unpacked_bytes = plain.len().try_into().map_err(|_| BatchError::TooLarge)?;
         *buffer = compress(compression, plain)?;
-        Ok(Batch {
+        Ok(SubEntryBatch {
             compression,
             records,
             unpacked_bytes,

@@ -1,6 +1,6 @@
 //! Entries, which are the contents of Publish frames and of chunks.
 
-use crate::batch::{Batch, Compression};
+use crate::batch::{Compression, SubEntryBatch};
 use crate::field::{Field, Malformed, Reader, put_fields, put_raw_string};
 use crate::frame::{Header, end_frame};
 use crate::numbers::Key;
@@ -12,7 +12,7 @@ const BATCH_BIT: u8 = 0x80;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entry<'a> {
     Message(&'a [u8]),
-    Batch(Batch<'a>),
+    Batch(SubEntryBatch<'a>),
 }
 
 impl<'a> Field<'a> for Entry<'a> {
@@ -21,7 +21,7 @@ impl<'a> Field<'a> for Entry<'a> {
         if reader.0.first().is_none_or(|first| first & BATCH_BIT == 0) {
             return reader.read().map(Entry::Message);
         }
-        Ok(Entry::Batch(Batch {
+        Ok(Entry::Batch(SubEntryBatch {
             compression: Compression((reader.read::<u8>()? & !BATCH_BIT) >> 4),
             records: reader.read()?,
             unpacked_bytes: reader.read()?,

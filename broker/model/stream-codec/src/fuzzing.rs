@@ -9,7 +9,8 @@ const BATCH_BYTES_MAX: usize = 1 << 16;
 pub fn samples() -> Vec<Vec<u8>> {
     let mut frames = Vec::from(Compression::ALL.map(|compression| {
         let (mut packed, mut out) = (Vec::new(), Vec::new());
-        let batch = Batch::pack(compression, [&b"first"[..], b"", &[7; 90]], &mut packed).unwrap();
+        let batch =
+            SubEntryBatch::pack(compression, [&b"first"[..], b"", &[7; 90]], &mut packed).unwrap();
         let message = Published::message(1, b"one");
         let batch = Published {
             id: 2,
@@ -29,7 +30,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     frames
 }
 
-fn check_batch(batch: Batch<'_>) {
+fn check_batch(batch: SubEntryBatch<'_>) {
     let mut buffer = Vec::new();
     if let Ok(records) = batch.unpack(BATCH_BYTES_MAX, &mut buffer) {
         assert_eq!(records.clone().count(), usize::from(batch.records));

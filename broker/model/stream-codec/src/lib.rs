@@ -31,7 +31,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Batch, BatchError, Compression, Records};
+pub use batch::{BatchError, Compression, Records, SubEntryBatch};
 pub use chunk::{CHUNK_HEADER_BYTES, Chunk, ChunkWriter};
 pub use client_frame::ClientFrame;
 pub use copied::CopiedMessage;

@@ -62,14 +62,14 @@ fn every_compression_returns_the_packed_messages() {
     let messages = [&b"first"[..], b"", &[7; 3_000]];
     for compression in Compression::ALL {
         let (mut packed, mut buffer) = (Vec::new(), Vec::new());
-        let batch = Batch::pack(compression, messages, &mut packed).unwrap();
+        let batch = SubEntryBatch::pack(compression, messages, &mut packed).unwrap();
         assert!(batch.unpack(3_017, &mut buffer).unwrap().eq(messages));
         assert_eq!(
             batch.unpack(3_016, &mut buffer).err(),
             Some(BatchError::TooLarge)
         );
         for records in [0, 2, 4] {
-            let miscounted = Batch { records, ..batch }.unpack(4_000, &mut buffer);
+            let miscounted = SubEntryBatch { records, ..batch }.unpack(4_000, &mut buffer);
             assert_eq!(miscounted.err(), Some(BatchError::WrongContents));
         }
     }
@@ -79,7 +79,7 @@ fn every_compression_returns_the_packed_messages() {
 fn a_batch_that_understates_its_length_is_refused_before_it_takes_the_memory() {
     for compression in Compression::ALL {
         let (mut packed, mut buffer) = (Vec::new(), Vec::new());
-        let mut batch = Batch::pack(compression, [vec![0; 400_000]], &mut packed).unwrap();
+        let mut batch = SubEntryBatch::pack(compression, [vec![0; 400_000]], &mut packed).unwrap();
         batch.unpacked_bytes = 100;
         assert!(batch.unpack(1_000, &mut buffer).is_err());
         assert!(buffer.capacity() < 1_000, "{compression:?}");
@@ -92,7 +92,7 @@ fn zstd_does_not_fill_the_window_that_a_frame_claims() {
     // block, so a decoder that reads on reports damage.
     let mut data = b"\x28\xb5\x2f\xfd\x00\x88".to_vec();
     data.extend(b"\x02\x00\x10\x00".repeat(3));
-    let batch = Batch {
+    let batch = SubEntryBatch {
         compression: Compression::ZSTD,
         records: 1,
         unpacked_bytes: 100,

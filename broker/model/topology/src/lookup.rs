@@ -238,9 +238,10 @@ impl VHost {
 
     /// A policy, or an operator policy.
     pub fn policy(&self, name: &str, operator: bool) -> Option<&Policy> {
-        match operator {
-            true => self.operator_policies.get(name),
-            false => self.policies.get(name),
+        if operator {
+            self.operator_policies.get(name)
+        } else {
+            self.policies.get(name)
         }
     }
 

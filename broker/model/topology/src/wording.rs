@@ -16,9 +16,10 @@ pub fn choose(is_rabbitmq_4: bool) {
 
 /// The chosen one of two wordings.
 pub fn either<T>(of_rabbitmq_3: T, of_rabbitmq_4: T) -> T {
-    match IS_RABBITMQ_4.load(Ordering::Relaxed) {
-        true => of_rabbitmq_4,
-        false => of_rabbitmq_3,
+    if IS_RABBITMQ_4.load(Ordering::Relaxed) {
+        of_rabbitmq_4
+    } else {
+        of_rabbitmq_3
     }
 }
 

@@ -49,22 +49,22 @@ pub fn main(tool: Tool, words: Vec<String>) -> ExitCode {
 pub fn run(tool: Tool, words: Vec<String>, console: &mut Console<'_>) -> u8 {
     let is_secret =
         |word: &String| word.starts_with("--uri") || word.starts_with("--erlang-cookie");
-    let given = match words.iter().any(is_secret) {
-        true => String::new(),
-        false => words.join(" "),
+    let given = if words.iter().any(is_secret) {
+        String::new()
+    } else {
+        words.join(" ")
     };
     let mut invocation = parse(tool, words);
-    let result = match eval::rewrite(tool, &mut invocation) {
-        true => {
-            let mut quiet = Console {
-                out: &mut std::io::sink(),
-                err: &mut *console.err,
-                input: &mut *console.input,
-            };
-            let checked = execute(tool, &invocation, "", &mut quiet);
-            eval::term(checked).and_then(|term| print(console, term))
-        }
-        false => execute(tool, &invocation, &given, console),
+    let result = if eval::rewrite(tool, &mut invocation) {
+        let mut quiet = Console {
+            out: &mut std::io::sink(),
+            err: &mut *console.err,
+            input: &mut *console.input,
+        };
+        let checked = execute(tool, &invocation, "", &mut quiet);
+        eval::term(checked).and_then(|term| print(console, term))
+    } else {
+        execute(tool, &invocation, &given, console)
     };
     match result {
         Ok(()) => exit::OK,

@@ -115,9 +115,10 @@ pub fn selected_columns(request: &Request) -> Result<Vec<String>, Vec<String>> {
     let mut unknown: Vec<String> = given.iter().filter(|n| !is_column(n)).cloned().collect();
     unknown.sort();
     unknown.dedup();
-    match unknown.is_empty() {
-        true => Ok(given),
-        false => Err(unknown),
+    if unknown.is_empty() {
+        Ok(given)
+    } else {
+        Err(unknown)
     }
 }
 

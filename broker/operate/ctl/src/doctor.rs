@@ -26,11 +26,12 @@ pub(crate) fn show(
         _ => false,
     };
     crate::reply::show(request, reply, invocation, format, console)?;
-    match is_serious {
-        true => Err(Failure::plain(
+    if is_serious {
+        Err(Failure::plain(
             exit::UNAVAILABLE,
             "Error: serious problems were found",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -117,9 +117,10 @@ pub fn change_file(path: &Path, request: &Request) -> io::Result<()> {
     let before = read_file(path)?;
     let mut names = before.clone();
     apply(request, &mut names);
-    match names == before {
-        true => Ok(()),
-        false => std::fs::write(path, format!("[{}].\n", names.join(","))),
+    if names == before {
+        Ok(())
+    } else {
+        std::fs::write(path, format!("[{}].\n", names.join(",")))
     }
 }
 
@@ -128,13 +129,14 @@ pub(crate) fn change_offline(
     request: &Request,
     invocation: &Invocation,
 ) -> Result<String, Failure> {
-    let changed = match has_explicit_target(invocation) {
-        true => Err("the node does not answer".to_owned()),
-        false => Environment::read().and_then(|environment| {
+    let changed = if has_explicit_target(invocation) {
+        Err("the node does not answer".to_owned())
+    } else {
+        Environment::read().and_then(|environment| {
             let path = path(&environment);
             change_file(&path, request).map_err(|error| format!("{}: {error}", path.display()))?;
             Ok(path)
-        }),
+        })
     };
     let named = SWITCHED
         .into_iter()

@@ -110,9 +110,10 @@ impl Environment {
             self.get("USE_LONGNAME"),
             Some("1" | "yes" | "true" | "YES" | "TRUE")
         );
-        let host = match long {
-            true => host.as_str(),
-            false => host.split('.').next().unwrap_or_default(),
+        let host = if long {
+            host.as_str()
+        } else {
+            host.split('.').next().unwrap_or_default()
         };
         format!("{name}@{host}")
     }

@@ -99,9 +99,10 @@ pub fn check_plugins_exist(request: &Request) -> Result<()> {
         .iter()
         .filter(|name| !BUILT_IN_PLUGINS.contains(&name.as_str()));
     let missing: Vec<String> = missing.cloned().collect();
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(plugins_not_found(&request.verb, &missing)),
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(plugins_not_found(&request.verb, &missing))
     }
 }
 

@@ -33,9 +33,10 @@ impl Progress {
 
     /// Shows that `done` of `total` messages are through, unless that was shown a moment ago.
     pub fn update(&mut self, activity: &'static str, done: u64, total: u64) {
-        let (interval, end) = match self.is_terminal {
-            true => (TERMINAL_INTERVAL, ""),
-            false => (LOG_INTERVAL, "\n"),
+        let (interval, end) = if self.is_terminal {
+            (TERMINAL_INTERVAL, "")
+        } else {
+            (LOG_INTERVAL, "\n")
         };
         if self.is_quiet || self.shown.0 == activity && self.shown.1.age() < interval {
             return;

@@ -86,10 +86,12 @@ pub fn run(
     let mut count = 0;
     loop {
         let left = until.saturating_duration_since(Instant::now());
-        let watch = match request.flag("record") {
-            true => duration_s,
-            false if duration_s > 0 => (left.as_secs() + 1).min(GRACE_S) + GRACE_S,
-            false => 0,
+        let watch = if request.flag("record") {
+            duration_s
+        } else if duration_s > 0 {
+            (left.as_secs() + 1).min(GRACE_S) + GRACE_S
+        } else {
+            0
         };
         let mut poll = request.clone();
         let numbers = serde_json::to_string(&next).unwrap_or_default();
@@ -185,9 +187,10 @@ fn show(
         let details = details.replace(char::is_control, "?");
         out.push_str(&format!("{time}  {node}  {what:<13}  {details}\n"));
     }
-    match out.is_empty() {
-        true => Ok(()),
-        false => print(console, &out),
+    if out.is_empty() {
+        Ok(())
+    } else {
+        print(console, &out)
     }
 }
 

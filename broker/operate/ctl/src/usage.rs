@@ -38,9 +38,10 @@ pub(crate) fn check(invocation: &Invocation, line: &CommandLine<'_>) -> Result<F
         let meant = line.tool.find(&joined).map(|verb| verb.name);
         return refuse(&format!("too many arguments.{}", tip(meant)));
     }
-    let default = match describe(verb.name).is(Property::PrettyTable) {
-        true => "pretty_table",
-        false => "table",
+    let default = if describe(verb.name).is(Property::PrettyTable) {
+        "pretty_table"
+    } else {
+        "table"
     };
     let name = invocation.option("formatter").unwrap_or(default);
     match Format::from_name(name) {
@@ -75,9 +76,10 @@ fn usage(tool: Tool, verb: &Verb) -> String {
 
 /// Builds a usage error. It echoes the command line unless that may contain a password.
 pub(crate) fn usage_error(line: &CommandLine<'_>, code: u8, what: &str) -> Failure {
-    let given = match line.verb.is_secret() || line.given.is_empty() {
-        true => String::new(),
-        false => format!("Arguments given:\n\t{}\n", line.given),
+    let given = if line.verb.is_secret() || line.given.is_empty() {
+        String::new()
+    } else {
+        format!("Arguments given:\n\t{}\n", line.given)
     };
     let text = format!(
         "Error (argument validation): {what}\n{given}{}",
@@ -135,9 +137,10 @@ pub(crate) fn command_list(tool: Tool) -> String {
         }
         out.push_str(&format!("{title}:\n"));
         for Verb { name, about, .. } in verbs {
-            out.push_str(&match name.len() <= WIDTH {
-                true => format!("   {name:<WIDTH$} {about}\n"),
-                false => format!("   {name}\n   {:WIDTH$} {about}\n", ""),
+            out.push_str(&if name.len() <= WIDTH {
+                format!("   {name:<WIDTH$} {about}\n")
+            } else {
+                format!("   {name}\n   {:WIDTH$} {about}\n", "")
             });
         }
         out.push('\n');

@@ -383,15 +383,16 @@ impl fmt::Display for Diagnosis {
             let findings = self.findings.iter().filter(|f| f.severity == severity);
             findings.map(|finding| finding.count as u64).sum()
         };
-        match self.findings.is_empty() {
-            true => writeln!(f, "No problems found."),
-            false => writeln!(
+        if self.findings.is_empty() {
+            writeln!(f, "No problems found.")
+        } else {
+            writeln!(
                 f,
                 "{}, {}, {}.",
                 counted(count(Severity::Serious), "serious finding"),
                 counted(count(Severity::Warning), "warning"),
                 counted(count(Severity::Notice), "notice"),
-            ),
+            )
         }
     }
 }

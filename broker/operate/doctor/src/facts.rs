@@ -7,7 +7,7 @@ use leveret_topology::{AccessChange, Name};
 use serde::{Deserialize, Serialize};
 
 use crate::deployment::Deployment;
-use crate::service::{Limit, Policy, Service, Session, Tier};
+use crate::service::{Limit, Policy, Service, SessionFacts, Tier};
 
 /// The part of a cluster that a diagnosis may reveal.
 #[derive(Debug, Clone, Deserialize)]
@@ -184,7 +184,7 @@ pub struct Damage {
 
 impl Facts {
     /// The notable sessions of all nodes, by [`Connection::pid`].
-    pub fn sessions(&self) -> BTreeMap<&str, &Session> {
+    pub fn sessions(&self) -> BTreeMap<&str, &SessionFacts> {
         let all = self.services.values().flat_map(|service| &service.sessions);
         all.map(|session| (&*session.pid, session)).collect()
     }

@@ -6,7 +6,7 @@ use leveret_calls::{Client, ServiceTrouble};
 
 use crate::Severity::{Notice, Serious};
 use crate::facts::*;
-use crate::service::{Refusal, Session, Step};
+use crate::service::{Refusal, SessionFacts, Step};
 use crate::tests::{node, queue};
 use crate::{Diagnosis, Finding, diagnose};
 
@@ -143,10 +143,10 @@ impl Cloud {
             ..Connection::default()
         });
         let service = self.facts.services.entry("a@h".to_owned()).or_default();
-        service.sessions.push(Session {
+        service.sessions.push(SessionFacts {
             pid: "waits".to_owned(),
             wait: Some((9000, what.to_owned())),
-            ..Session::default()
+            ..SessionFacts::default()
         });
     }
 

@@ -16,8 +16,8 @@ pub struct Service {
     pub barriers: Vec<Barrier>,
     /// The runs of refusals that reach into the window.
     pub refusals: Vec<Refusal>,
-    /// Its [notable](Session::is_notable) sessions.
-    pub sessions: Vec<Session>,
+    /// Its [notable](SessionFacts::is_notable) sessions.
+    pub sessions: Vec<SessionFacts>,
     /// Whether it has more of them.
     pub is_truncated: bool,
     /// By queue id: its open connections that have polled the queue with basic.get.
@@ -110,7 +110,7 @@ impl Refusal {
 /// What a connection waits for and what it holds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Session {
+pub struct SessionFacts {
     /// The connection's [identifier](crate::facts::Connection::pid).
     pub pid: String,
     /// The milliseconds for which it has waited for its node without progress, and for what.
@@ -123,7 +123,7 @@ pub struct Session {
     pub closing_discards: bool,
 }
 
-impl Session {
+impl SessionFacts {
     /// Whether a rule can have a finding about the session.
     pub fn is_notable(&self) -> bool {
         self.wait.as_ref().is_some_and(|(ms, _)| *ms >= LONG_MS)

@@ -232,9 +232,10 @@ impl Call {
         let topology = self.topology();
         let mut names = Vec::from_iter(topology.vhosts().map(|vhost| vhost.name().to_string()));
         names.retain(|name| self.caller.enters(&topology, name));
-        match self.caller.has_unresolved() {
-            true => Err(Failure::not_authorised("Access refused.")),
-            false => Ok(names),
+        if self.caller.has_unresolved() {
+            Err(Failure::not_authorised("Access refused."))
+        } else {
+            Ok(names)
         }
     }
 

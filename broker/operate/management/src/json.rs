@@ -233,9 +233,10 @@ pub fn properties_value(properties: &BasicProperties) -> Value {
             out.insert(name.to_owned(), json!(number));
         }
     }
-    match out.is_empty() {
-        true => json!([]),
-        false => Value::Object(out),
+    if out.is_empty() {
+        json!([])
+    } else {
+        Value::Object(out)
     }
 }
 

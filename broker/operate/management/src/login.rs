@@ -1,5 +1,6 @@
 //! Basic authentication, and authorization by RabbitMQ's user tags.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ pub struct Peer {
 }
 
 /// An authenticated user.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Caller {
     /// The user's name.
     pub name: String,
@@ -61,6 +62,13 @@ pub struct Caller {
     pub peer: SocketAddr,
     /// The user as the chain of backends knows it; `None` on a node without external backends.
     pub identity: Option<Arc<Identity>>,
+}
+
+/// Shows no password.
+impl fmt::Debug for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Caller").field(&self.name).finish()
+    }
 }
 
 impl Caller {
@@ -305,9 +313,10 @@ pub fn check(
             "User not authorised to access object",
         ),
     };
-    match may {
-        true => Ok(()),
-        false => Err(Failure::not_authorised(reason)),
+    if may {
+        Ok(())
+    } else {
+        Err(Failure::not_authorised(reason))
     }
 }
 

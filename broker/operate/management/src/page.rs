@@ -118,9 +118,10 @@ impl File {
     pub fn serve(&self, headers: &HeaderMap) -> Response<Body> {
         let tag = self.tag();
         let known = headers.get(header::IF_NONE_MATCH);
-        let mut response = match known.is_some_and(|known| known.as_bytes() == tag.as_bytes()) {
-            true => empty(304),
-            false => typed(200, self.kind, self.body.as_bytes().to_vec()),
+        let mut response = if known.is_some_and(|known| known.as_bytes() == tag.as_bytes()) {
+            empty(304)
+        } else {
+            typed(200, self.kind, self.body.as_bytes().to_vec())
         };
         let out = response.headers_mut();
         let mut set = |name, value: &'static str| out.insert(name, HeaderValue::from_static(value));

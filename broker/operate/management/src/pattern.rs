@@ -50,9 +50,10 @@ impl Pattern {
             is_late = is_late || leveret_host::now() >= until;
             !is_late && self.regex.is_match(name(item)).unwrap_or(false)
         });
-        match is_late {
-            true => Err(Failure::bad_request("the pattern takes too long")),
-            false => Ok(()),
+        if is_late {
+            Err(Failure::bad_request("the pattern takes too long"))
+        } else {
+            Ok(())
         }
     }
 }

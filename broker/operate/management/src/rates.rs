@@ -407,9 +407,10 @@ impl Samples {
         let empty = Series::default();
         let series = self.nodes.get(name).unwrap_or(&empty);
         for (at, (name, _)) in NODE_FIGURES.iter().enumerate() {
-            let details = match at < NODE_GAUGES {
-                true => series.details(at, range),
-                false => series.growing_details(at, range),
+            let details = if at < NODE_GAUGES {
+                series.details(at, range)
+            } else {
+                series.growing_details(at, range)
             };
             out.insert(format!("{name}_details"), details);
         }

@@ -14,19 +14,21 @@ const POLICIES_LOCKED: &str = "Broker settings disallow editing of operator poli
 const REPLICAS_LOCKED: &str = "Broker settings disallow quorum queue replica operations.";
 
 fn refuse_if(is_locked: bool, reason: &str) -> Result<()> {
-    match is_locked {
-        true => Err(Failure::new(405, "method_not_allowed", reason)),
-        false => Ok(()),
+    if is_locked {
+        Err(Failure::new(405, "method_not_allowed", reason))
+    } else {
+        Ok(())
     }
 }
 
 /// Refuses with 401 if logins with a password are disabled.
 pub(crate) fn check_basic_auth(rules: &ApiRestrictions) -> Result<()> {
-    match rules.basic_auth_disabled {
-        true => Err(Failure::not_authorised(
+    if rules.basic_auth_disabled {
+        Err(Failure::not_authorised(
             "HTTP access denied: basic auth disabled",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

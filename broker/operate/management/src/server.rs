@@ -449,11 +449,16 @@ async fn handle(
     handler: fn(&Call) -> crate::reply::Result,
 ) -> Result<Response<Body>, Failure> {
     loop {
-        let permit = match is_read_only(route, call.method) {
-            _ if reads_messages(route) => call.api.searches.acquire(&call.caller).await,
-            true if is_long_listing(route) => call.api.listings.acquire(&call.caller).await,
-            true => Permit::new(),
-            false => call.api.changes.acquire(&call.caller).await,
+        let permit = if reads_messages(route) {
+            call.api.searches.acquire(&call.caller).await
+        } else if is_read_only(route, call.method) {
+            if is_long_listing(route) {
+                call.api.listings.acquire(&call.caller).await
+            } else {
+                Permit::new()
+            }
+        } else {
+            call.api.changes.acquire(&call.caller).await
         };
         let shared = Arc::clone(&call);
         // Rendering a long list is blocking work too.
@@ -528,9 +533,10 @@ async fn enter(
 fn probe_permits(path: &str) -> &'static Semaphore {
     static LOCAL: Semaphore = Semaphore::const_new(2);
     static CLUSTER_WIDE: Semaphore = Semaphore::const_new(2);
-    match path.ends_with("/reached-target-cluster-size") {
-        true => &CLUSTER_WIDE,
-        false => &LOCAL,
+    if path.ends_with("/reached-target-cluster-size") {
+        &CLUSTER_WIDE
+    } else {
+        &LOCAL
     }
 }
 

@@ -122,9 +122,10 @@ fn encode_all(
             (_, Value::Pair(name, value)) => {
                 is_exact &= !is_annotation(name.as_bytes());
                 let fits = name.len() <= KEY_BYTES_MAX && headers.len() < HEADERS_MAX;
-                match fits && !is_reserved(name.as_bytes()) && !headers.contains(name) {
-                    true => headers.insert(name, value),
-                    false => is_exact = false,
+                if fits && !is_reserved(name.as_bytes()) && !headers.contains(name) {
+                    headers.insert(name, value)
+                } else {
+                    is_exact = false
                 }
             }
             _ => {}

@@ -54,9 +54,10 @@ fn split(text: &str) -> Option<(&'static str, Kind, &str)> {
 /// Decodes the escapes that [`name_of`] writes. Any other `%` is part of the name.
 fn unescape(part: &str) -> String {
     let decoded = percent_decode_str(part).decode_utf8_lossy();
-    match decoded == part || percent_encode(decoded.as_bytes(), ESCAPED).to_string() == part {
-        true => decoded.into_owned(),
-        false => part.replace("%2F", "/"),
+    if decoded == part || percent_encode(decoded.as_bytes(), ESCAPED).to_string() == part {
+        decoded.into_owned()
+    } else {
+        part.replace("%2F", "/")
     }
 }
 
@@ -118,9 +119,10 @@ impl Destination {
     /// The queue behind the destination, as the frame's headers describe it.
     pub fn queue(&self, frame: &Frame) -> Result<(Name, QueueSpec)> {
         let given = frame.get("x-queue-name");
-        let durable = match self.is_bound() {
-            true => is_durable(frame),
-            false => frame.flag("durable").unwrap_or(true),
+        let durable = if self.is_bound() {
+            is_durable(frame)
+        } else {
+            frame.flag("durable").unwrap_or(true)
         };
         let name = Name::from(match given {
             _ if !self.is_bound() => self.key.clone(),
@@ -183,11 +185,12 @@ pub(crate) fn name_of(exchange: &[u8], key: &[u8], topic_exchange: &str) -> Stri
 
 /// The destination to which a receiver sends its reply.
 pub(crate) fn reply_destination(reply_to: &[u8]) -> Vec<u8> {
-    match PREFIXES
+    if PREFIXES
         .iter()
         .any(|it| reply_to.starts_with(it.0.as_bytes()))
     {
-        true => reply_to.to_vec(),
-        false => [b"/reply-queue/", reply_to].concat(),
+        reply_to.to_vec()
+    } else {
+        [b"/reply-queue/", reply_to].concat()
     }
 }

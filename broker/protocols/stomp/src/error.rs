@@ -30,9 +30,10 @@ pub(crate) fn invalid_header(name: &str, expected: &str) -> Error {
 
 impl From<Fault> for Error {
     fn from(fault: Fault) -> Error {
-        match fault.waits {
-            true => Error::Waits,
-            false => Error::Refused(fault),
+        if fault.waits {
+            Error::Waits
+        } else {
+            Error::Refused(fault)
         }
     }
 }

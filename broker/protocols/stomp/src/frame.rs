@@ -134,9 +134,10 @@ impl Frame {
                 Some(line) => frame.add_header(line, version)?,
             }
         }
-        match bytes.len() >= head_max {
-            true => Err(too_large("headers", head_max)),
-            false => Ok(None),
+        if bytes.len() >= head_max {
+            Err(too_large("headers", head_max))
+        } else {
+            Ok(None)
         }
     }
 

@@ -26,9 +26,10 @@ impl Error {
 
     /// Ends the connection with `code`, unless the fault only waits.
     pub fn fatal(code: Code, fault: Fault) -> Error {
-        match fault.waits {
-            true => Error::Waits,
-            false => Error::Fatal(code, fault.text),
+        if fault.waits {
+            Error::Waits
+        } else {
+            Error::Fatal(code, fault.text)
         }
     }
 }
@@ -45,9 +46,10 @@ pub(crate) fn code_of(fault: &Fault) -> Code {
 
 impl From<Fault> for Error {
     fn from(fault: Fault) -> Error {
-        match fault.waits {
-            true => Error::Waits,
-            false => Error::Refused(fault),
+        if fault.waits {
+            Error::Waits
+        } else {
+            Error::Refused(fault)
         }
     }
 }

@@ -119,9 +119,12 @@ fn aligned(table: &[Vec<String>]) -> Vec<String> {
             .unwrap_or(0)
     };
     let widths = Vec::from_iter((0..HEADINGS.len()).map(width));
-    let pad = |(column, cell): (usize, &String)| match column < TEXT_COLUMNS {
-        true => format!("{cell:<0$}", widths[column]),
-        false => format!("{cell:>0$}", widths[column]),
+    let pad = |(column, cell): (usize, &String)| {
+        if column < TEXT_COLUMNS {
+            format!("{cell:<0$}", widths[column])
+        } else {
+            format!("{cell:>0$}", widths[column])
+        }
     };
     table
         .iter()

@@ -181,12 +181,13 @@ pub fn all_alarms(node: &Node) -> Result {
 /// `alarms`: succeeds even if alarms are raised.
 pub fn alarms(node: &Node) -> Result {
     let on = this_node::alarms(node);
-    let text = match on.is_empty() {
-        true => format!(
+    let text = if on.is_empty() {
+        format!(
             "Node {} reported no alarms, local or clusterwide\n",
             node.name()
-        ),
-        false => format!("Node {} reported alarms:\n\n{}\n", node.name(), lines(&on)),
+        )
+    } else {
+        format!("Node {} reported alarms:\n\n{}\n", node.name(), lines(&on))
     };
     let value =
         json!({"result": "ok", "node": node.name(), "alarms": this_node::alarms_value(node)});

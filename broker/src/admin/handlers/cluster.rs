@@ -78,12 +78,13 @@ pub fn await_online_nodes(node: &Node, request: &Request) -> Result {
     };
     let nodes = node.admin().overview().nodes();
     let online = nodes.iter().filter(|n| n.running).count();
-    match online >= wanted {
-        true => Ok(Output::Done.into()),
-        false => Err(Failure::new(
+    if online >= wanted {
+        Ok(Output::Done.into())
+    } else {
+        Err(Failure::new(
             exit::TEMPORARY,
             format!("{online} of {wanted} nodes are online"),
-        )),
+        ))
     }
 }
 
@@ -110,18 +111,20 @@ pub fn kind_of(group: GroupId) -> &'static str {
 
 fn section(out: &mut String, title: &str, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.collect();
-    let body = match lines.is_empty() {
-        true => "(none)".to_owned(),
-        false => lines.join("\n"),
+    let body = if lines.is_empty() {
+        "(none)".to_owned()
+    } else {
+        lines.join("\n")
     };
     // Writing to a string cannot fail.
     let _ = write!(out, "{title}\n\n{body}\n\n");
 }
 
 fn maintenance(node: &NodeStatus) -> &'static str {
-    match node.maintenance {
-        true => "under maintenance",
-        false => "not under maintenance",
+    if node.maintenance {
+        "under maintenance"
+    } else {
+        "not under maintenance"
     }
 }
 
@@ -261,9 +264,10 @@ pub fn status(node: &Node) -> Result {
             "newest_version": version_of(name).and_then(|n| n.newest_version),
         })
     };
-    let partitions = match lost.is_empty() {
-        true => Vec::new(),
-        false => vec![(own.to_owned(), json!(lost))],
+    let partitions = if lost.is_empty() {
+        Vec::new()
+    } else {
+        vec![(own.to_owned(), json!(lost))]
     };
     let group_values = groups.iter().map(|g| {
         let members = g.members.iter().map(|m| {

@@ -57,9 +57,10 @@ pub fn run(node: &Node, request: &Request) -> Result {
 /// Asks one peer after another to close connections, until `output` counts `limit` of them.
 fn close_in_turn(node: &Node, mut request: Request, limit: usize, mut output: Output) -> Output {
     let peers = node.admin().peers();
-    let timeout = match close_delay(&request).is_zero() {
-        true => PEER_TIMEOUT,
-        false => reply_timeout(&request).unwrap_or(PACED_TIMEOUT),
+    let timeout = if close_delay(&request).is_zero() {
+        PEER_TIMEOUT
+    } else {
+        reply_timeout(&request).unwrap_or(PACED_TIMEOUT)
     };
     let ids = Vec::from_iter(node.topology().nodes().map(|member| member.id));
     for id in ids.into_iter().filter(|id| peers.own_id() != Some(*id)) {

@@ -35,10 +35,12 @@ pub fn run(node: &Node, request: &Request) -> Result {
     }
     // A member applies the end of its logs only once it has reached its peers.
     let is_complete = node.base().readiness().not_ready_reason().is_none();
-    let mut text = match losses.is_empty() {
-        true if is_complete => format!("{} would lose no messages.\n", command.verb),
-        true => String::new(),
-        false => format!("{} would affect these queues:\n", command.verb),
+    let mut text = if !losses.is_empty() {
+        format!("{} would affect these queues:\n", command.verb)
+    } else if is_complete {
+        format!("{} would lose no messages.\n", command.verb)
+    } else {
+        String::new()
     };
     text.extend(losses.iter().map(line));
     if !is_complete {

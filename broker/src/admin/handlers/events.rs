@@ -14,9 +14,10 @@ const COLUMNS: [&str; 11] = [
 pub(super) fn list(node: &Node, request: &Request) -> Result {
     let query = Query::parse(|name| request.option(name));
     let query = query.map_err(|why| Failure::new(exit::USAGE, why))?;
-    let columns = match request.args.is_empty() {
-        true => COLUMNS.to_vec(),
-        false => request.args.iter().map(String::as_str).collect(),
+    let columns = if request.args.is_empty() {
+        COLUMNS.to_vec()
+    } else {
+        request.args.iter().map(String::as_str).collect()
     };
     if let Some(unknown) = columns.iter().find(|column| !COLUMNS.contains(column)) {
         let text = format!("unknown column '{unknown}'. Use: {}", COLUMNS.join(", "));

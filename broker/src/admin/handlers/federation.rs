@@ -34,8 +34,9 @@ pub fn status(node: &Node, request: &Request) -> Result {
 
 pub fn restart(node: &Node, request: &Request) -> Result {
     let missing = "Link with the given ID was not found";
-    match leveret_federation::restart_link(node, arg(request, 0)?, None) {
-        true => Ok(Output::Done.into()),
-        false => Err(Failure::new(exit::UNAVAILABLE, missing)),
+    if leveret_federation::restart_link(node, arg(request, 0)?, None) {
+        Ok(Output::Done.into())
+    } else {
+        Err(Failure::new(exit::UNAVAILABLE, missing))
     }
 }

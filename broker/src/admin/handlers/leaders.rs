@@ -102,9 +102,10 @@ fn run_step(node: &Node, request: &Request, step: &str, on_node: &str) -> Result
 pub fn check_elected(node: &Node, request: &Request) -> Result {
     let pattern = Pattern::new(arg(request, 0)?);
     let pattern = pattern.map_err(|error| Failure::new(exit::DATA_ERROR, error.to_string()))?;
-    let mut queues = match request.flag("across-all-vhosts") {
-        true => Vec::from_iter(node.topology().queues().cloned()),
-        false => expect_vhost(&node.topology(), request.vhost())?.queues(),
+    let mut queues = if request.flag("across-all-vhosts") {
+        Vec::from_iter(node.topology().queues().cloned())
+    } else {
+        expect_vhost(&node.topology(), request.vhost())?.queues()
     };
     let mut is_led = std::collections::BTreeMap::new();
     queues.retain(|queue| {
@@ -175,13 +176,15 @@ pub fn metadata_status(node: &Node) -> Result {
     let nodes = overview.nodes();
     let members = group.members.iter().map(|member| {
         let name = admin.peers().name_of(member.node);
-        let state = match nodes
+        let is_running = nodes
             .iter()
-            .any(|status| status.name == name && status.running)
-        {
-            false => "noproc",
-            true if group.leader == Some(member.node) => "leader",
-            true => "follower",
+            .any(|status| status.name == name && status.running);
+        let state = if !is_running {
+            "noproc"
+        } else if group.leader == Some(member.node) {
+            "leader"
+        } else {
+            "follower"
         };
         let membership = if member.votes { "voter" } else { "promotable" };
         vec![

@@ -38,9 +38,10 @@ fn summary(source: &str, listing: &Value) -> String {
         "Keys by {}: {keys}, of which {blocked} blocked.\n",
         escaped(source)
     );
-    let state = match listing["index_full"] == true {
-        true => "The index is full",
-        false => "The queue is indexing",
+    let state = if listing["index_full"] == true {
+        "The index is full"
+    } else {
+        "The queue is indexing"
     };
     match listing["messages_unindexed"].as_u64() {
         Some(count @ 1..) => format!("{text}{state}. Messages not indexed yet: {count}.\n"),

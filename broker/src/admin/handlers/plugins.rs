@@ -87,9 +87,10 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
             lines.push(format!("The following plugins have been {verb}:{changed}"));
         }
     }
-    let mut text = match lines.is_empty() {
-        true => "Plugin configuration unchanged.".to_owned(),
-        false => lines.join("\n"),
+    let mut text = if lines.is_empty() {
+        "Plugin configuration unchanged.".to_owned()
+    } else {
+        lines.join("\n")
     };
     if let Some(Err(why)) = saved {
         text.push_str(&format!(
@@ -318,16 +319,15 @@ pub fn disable(node: &Node, request: &Request) -> Result {
 /// `set NAME...`: like `enable`. Unlike in RabbitMQ, the other plugins stay enabled, except for the
 /// event exchange and the protocols that the configuration does not turn on.
 pub fn set(node: &Node, request: &Request) -> Result {
-    match request.args.is_empty() {
-        false => {
-            check_enabled(node, request)?;
-            change_explicit(node, request, Some(names_events(request)))
-                .and_then(|done| check_listening(node, request).map(|()| done))
-        }
-        true => Err(Failure::new(
+    if !request.args.is_empty() {
+        check_enabled(node, request)?;
+        change_explicit(node, request, Some(names_events(request)))
+            .and_then(|done| check_listening(node, request).map(|()| done))
+    } else {
+        Err(Failure::new(
             exit::UNAVAILABLE,
             "nothing was done: plugins are built in, and settings turn them off",
-        )),
+        ))
     }
 }
 

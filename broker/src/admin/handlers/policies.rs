@@ -208,11 +208,10 @@ pub fn remove_mirroring(node: &Node) -> Result {
     }
     naming_shrunk_queues(node, || {
         for set in changes {
-            match set.definition.is_empty() {
-                true => {
-                    changed(find_vhost(node, &set.vhost)?.clear_policy(&set.name, set.operator))?
-                }
-                false => changed(operations(node).set_policy(set))?,
+            if set.definition.is_empty() {
+                changed(find_vhost(node, &set.vhost)?.clear_policy(&set.name, set.operator))?
+            } else {
+                changed(operations(node).set_policy(set))?
             };
         }
         Ok(Output::Done.into())

@@ -86,9 +86,10 @@ fn is_up(node: &Node) -> bool {
 /// `is_running`: succeeds whatever the answer is.
 pub fn is_running(node: &Node) -> Result {
     let (name, is_up) = (node.name(), is_up(node));
-    let text = match is_up {
-        true => format!("RabbitMQ on node {name} is fully booted and running"),
-        false => format!("RabbitMQ on node {name} is not running or has not fully booted yet"),
+    let text = if is_up {
+        format!("RabbitMQ on node {name} is fully booted and running")
+    } else {
+        format!("RabbitMQ on node {name} is not running or has not fully booted yet")
     };
     let value = json!({"result": is_up, "message": text});
     let text = format!("{text}\n");
@@ -102,11 +103,12 @@ pub fn is_booting(node: &Node) -> Result {
         node.name(),
         node.base().readiness().not_ready_reason().is_some() && !stopped,
     );
-    let text = match booting {
-        true => format!("RabbitMQ on node {name} is booting"),
-        false => format!(
+    let text = if booting {
+        format!("RabbitMQ on node {name} is booting")
+    } else {
+        format!(
             "RabbitMQ on node {name} is fully booted (check with is_running), stopped or has not started booting yet"
-        ),
+        )
     };
     let value = json!({"result": booting, "message": text});
     let text = format!("{text}\n");
@@ -165,8 +167,9 @@ pub fn health_check(node: &Node) -> Result {
 
 /// `wait`: succeeds once the node is running. The client polls.
 pub fn wait(node: &Node) -> Result {
-    match is_up(node) {
-        true => Ok(Output::Done.into()),
-        false => Err(Failure::new(exit::TEMPORARY, "the node does not run yet")),
+    if is_up(node) {
+        Ok(Output::Done.into())
+    } else {
+        Err(Failure::new(exit::TEMPORARY, "the node does not run yet"))
     }
 }

@@ -71,9 +71,10 @@ pub fn delete(node: &Node, request: &Request) -> Result {
 
 pub fn restart(node: &Node, request: &Request) -> Result {
     let vhost = request.vhost();
-    match queries::restart_shovel(node, vhost, arg(request, 0)?) {
-        true => Ok(Output::Done.into()),
-        false => Err(not_found(node, vhost)),
+    if queries::restart_shovel(node, vhost, arg(request, 0)?) {
+        Ok(Output::Done.into())
+    } else {
+        Err(not_found(node, vhost))
     }
 }
 

@@ -81,8 +81,9 @@ pub fn group_consumers(node: &Node, request: &Request) -> Result {
     let mut members = consumers_in_vhost(node, request);
     members
         .retain(|member| member.endpoint.stream.as_str() == stream && member.group() == Some(name));
-    match members.is_empty() {
-        true => Err(no_such_group()),
-        false => pick(request, members, consumer_cell),
+    if members.is_empty() {
+        Err(no_such_group())
+    } else {
+        pick(request, members, consumer_cell)
     }
 }

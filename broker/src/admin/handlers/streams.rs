@@ -81,12 +81,13 @@ pub fn reset_offset(node: &Node, request: &Request) -> Result {
 pub fn activate_consumer(node: &Node, request: &Request) -> Result {
     let (stream, group) = request.stream_and_reference()?;
     let stream = find(node, request, stream).map_err(|_| no_such_group())?;
-    match StreamAdmin::new(node.queues(), &stream)
+    if StreamAdmin::new(node.queues(), &stream)
         .activate_consumer(group)
         .map_err(worded)?
     {
-        true => Ok(Output::Message("OK".to_owned()).into()),
-        false => Err(no_such_group()),
+        Ok(Output::Message("OK".to_owned()).into())
+    } else {
+        Err(no_such_group())
     }
 }
 

@@ -93,9 +93,10 @@ pub fn list_limits(node: &Node, request: &Request) -> Result {
 /// `list_node_auth_attempt_stats [--by-source]`: this node's login attempts by protocol.
 pub fn attempts(node: &Node, request: &Request) -> Result {
     let by_source = request.flag("by-source");
-    let source: &[&str] = match by_source {
-        true => &["remote_address", "username"],
-        false => &[],
+    let source: &[&str] = if by_source {
+        &["remote_address", "username"]
+    } else {
+        &[]
     };
     let numbers = [
         "protocol",

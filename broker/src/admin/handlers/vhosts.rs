@@ -93,8 +93,9 @@ pub fn list_limits(node: &Node, request: &Request) -> Result {
         return rows(&["vhost", "limits"], limited.collect());
     }
     let vhost = expect_vhost(&topology, request.vhost())?;
-    match vhost.limits().is_empty() {
-        true => rows(&["vhost", "limits"], Vec::new()),
-        false => Ok(Output::Value(limits(vhost)).into()),
+    if vhost.limits().is_empty() {
+        rows(&["vhost", "limits"], Vec::new())
+    } else {
+        Ok(Output::Value(limits(vhost)).into())
     }
 }

@@ -91,8 +91,9 @@ fn remove_if_abandoned(path: &Path) -> std::io::Result<()> {
     let directory = File::open(path)?;
     directory.try_lock()?;
     let age = directory.metadata()?.modified()?.elapsed();
-    match age.is_ok_and(|age| age >= ABANDONED_AFTER) {
-        true => fs::remove_dir_all(path),
-        false => Ok(()),
+    if age.is_ok_and(|age| age >= ABANDONED_AFTER) {
+        fs::remove_dir_all(path)
+    } else {
+        Ok(())
     }
 }

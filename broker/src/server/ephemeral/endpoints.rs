@@ -118,10 +118,12 @@ pub(crate) fn urls(
             "http/web-stomp" => ("web_stomp", "ws", "", Some(web(Protocol::WebStomp))),
             _ => continue,
         };
-        let (key, scheme) = match plain == *name {
-            true => (key.to_owned(), scheme.to_owned()),
-            false if key == "stream" => (format!("{key}_tls"), format!("{scheme}+tls")),
-            false => (format!("{key}_tls"), format!("{scheme}s")),
+        let (key, scheme) = if plain == *name {
+            (key.to_owned(), scheme.to_owned())
+        } else if key == "stream" {
+            (format!("{key}_tls"), format!("{scheme}+tls"))
+        } else {
+            (format!("{key}_tls"), format!("{scheme}s"))
         };
         let path = path.map(|path| format!("/{}", path.trim_start_matches('/')));
         let url = format!("{scheme}://{login}{address}{}", path.unwrap_or_default());

@@ -14,7 +14,7 @@ use openraft::rt::{AsyncRuntime, Instant, Watch, WatchReceiver};
 use parking_lot::Mutex;
 
 use crate::pace::{TimingSource, Timings};
-use crate::raft::state_machine::{Machine, StateMachine};
+use crate::raft::state_machine::{ReplicatedState, StateMachine};
 use crate::raft::types::{LeaderId, Types, Vote, node_of};
 
 use super::quiet::Quiet;
@@ -90,9 +90,10 @@ impl<I: Instant> Elections<I> {
             timings.nodes.contains_key(&node_of(leader.voted_for))
                 && now.saturating_duration_since(since) < allowance
         };
-        let allowance = match vote.committed {
-            true => timings.leader_allowance(),
-            false => timings.allowance(),
+        let allowance = if vote.committed {
+            timings.leader_allowance()
+        } else {
+            timings.allowance()
         };
         let mut state = self.state.lock();
         let last_contact =
@@ -121,7 +122,7 @@ impl<I> State<I> {
 }
 
 /// Whether a pre-vote for `candidate`, which openraft would grant, is granted.
-pub(super) async fn admits<R: AsyncRuntime, M: Machine>(
+pub(super) async fn admits<R: AsyncRuntime, M: ReplicatedState>(
     elections: &Elections<R::Instant>,
     raft: &Raft<Types<R>, StateMachine<R, M>>,
     candidate: LeaderId,
@@ -135,7 +136,7 @@ pub(super) async fn admits<R: AsyncRuntime, M: Machine>(
     Ok(elections.admits(candidate, vote, last_contact, R::Instant::now()))
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Makes the group's timeouts follow these measurements. Only the first call counts.
     pub(crate) fn follow_timings(&self, source: TimingSource) {
         let _ = self.elections.source.set(source);
@@ -156,7 +157,7 @@ fn withholds_heartbeats(age: Duration, lease: Duration, timings: &Timings) -> bo
 }
 
 /// Switches openraft's heartbeats. Each use of the switch wakes the group's task, so it is read first.
-fn allow_heartbeats<R: AsyncRuntime, M: Machine>(
+fn allow_heartbeats<R: AsyncRuntime, M: ReplicatedState>(
     raft: &Raft<Types<R>, StateMachine<R, M>>,
     allowed: bool,
 ) {
@@ -167,7 +168,7 @@ fn allow_heartbeats<R: AsyncRuntime, M: Machine>(
 }
 
 /// Adapts the heartbeats of a group while this member leads it. Ends with the group.
-pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
+pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: ReplicatedState>(
     group: Weak<RaftGroup<R, M>>,
     mut roles: <R::Watch as Watch>::Receiver<Role>,
 ) {
@@ -214,9 +215,10 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
             return;
         }
         drop(raft);
-        match renews {
-            true => R::sleep(CHECK_INTERVAL).await,
-            false => R::sleep_until(R::Instant::now() + CHECK_INTERVAL).await,
+        if renews {
+            R::sleep(CHECK_INTERVAL).await
+        } else {
+            R::sleep_until(R::Instant::now() + CHECK_INTERVAL).await
         }
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::RaftGroup;
 use crate::raft::log_storage::RaftLog;
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{LogId, Vote, node_of};
 
 pub(super) struct ForkGuard {
@@ -81,7 +81,7 @@ impl ForkGuard {
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// The node of the last leader that was refused because it lacks applied entries.
     pub fn refused_leader(&self) -> Option<u64> {
         let vote = *self.fork.refused.lock();

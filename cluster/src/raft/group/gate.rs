@@ -14,7 +14,7 @@ use super::fork::ForkGuard;
 use super::{Appended, Asked, RaftGroup};
 use crate::GroupId;
 use crate::raft::invariants;
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{LeaderId, LogId, MemberId, Types, Vote};
 use crate::repair::Standing;
 
@@ -91,7 +91,7 @@ impl Gate {
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Subjects this member to the node's standing. From now on, readers of an unreadable log entry
     /// call `wake` and wait for [`crate::repair::Unread`]. Call before the group gets any request.
     pub fn guard(&self, standing: &Arc<Standing>, wake: impl Fn() + Send + Sync + 'static) {

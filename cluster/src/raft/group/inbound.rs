@@ -13,7 +13,7 @@ use openraft::storage::Snapshot;
 
 use crate::GroupId;
 use crate::raft::snapshot::{Received, SnapshotHandle, SnapshotSink};
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{MemberId, SnapshotMeta, Types, Vote};
 
 use super::gate::refused;
@@ -89,7 +89,7 @@ pub trait Inbound<R: AsyncRuntime>: Send + Sync {
     ) -> Asked<SnapshotResponse<Types<R>>, Fatal<Types<R>>>;
 }
 
-impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> Inbound<R> for RaftGroup<R, M> {
     fn group(&self) -> GroupId {
         self.config.group
     }

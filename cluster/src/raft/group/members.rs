@@ -13,12 +13,12 @@ use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::rt::{AsyncRuntime, WatchReceiver};
 
 use crate::raft::reconcile::{self, Present, Step, Wanted};
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{Body, LogId, MemberId, Membership, Types};
 
 use super::{GroupError, RaftGroup, stopped};
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Adds a learner. Returns once the change is committed, without waiting for it to catch up.
     ///
     /// # Errors

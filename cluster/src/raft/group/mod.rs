@@ -49,7 +49,7 @@ use parking_lot::Mutex;
 use crate::raft::log_storage::{LogStorage, RaftLog};
 use crate::raft::reconcile::NEAR_ENTRIES;
 use crate::raft::snapshot::SnapshotHandle;
-use crate::raft::state_machine::{CheckpointState, Covered, Machine, StateMachine};
+use crate::raft::state_machine::{CheckpointState, Covered, ReplicatedState, StateMachine};
 use crate::raft::types::{LogId, MemberId, Membership, Types, Vote, node_of};
 use crate::{GroupId, LogStore, RecoveredGroup, is_durable};
 
@@ -111,7 +111,7 @@ fn stopped<R: AsyncRuntime>(fatal: Fatal<Types<R>>) -> GroupError {
 }
 
 /// A Raft group of this node.
-pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
+pub struct RaftGroup<R: AsyncRuntime, M: ReplicatedState> {
     config: GroupConfig,
     raft: Raft<Types<R>, StateMachine<R, M>>,
     store: Arc<LogStore>,
@@ -153,14 +153,14 @@ fn last_bytes(journal: &leveret_storage::Journal, bytes: u64) -> leveret_storage
     from
 }
 
-impl<R: AsyncRuntime, M: Machine> fmt::Debug for RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> fmt::Debug for RaftGroup<R, M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (group, role) = (self.config.group, self.role());
         write!(f, "RaftGroup(group {group}, {role:?})")
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Starts the group from its recovered state, and applies the entries known to be committed
     /// before returning. A non-durable group drops a log that belongs to an earlier member id of
     /// this node, because that log is incomplete or from a past generation.
@@ -474,7 +474,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> Drop for RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> Drop for RaftGroup<R, M> {
     fn drop(&mut self) {
         self.log.fetched().close();
         self.close_backlog();

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use super::{BoxFuture, GroupError, RaftGroup};
 use crate::raft::snapshot::{SnapshotChunks, SnapshotHandle, SnapshotSource};
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{MemberId, Snapshot, Types, Vote};
 
 /// Interval at which a replication task checks whether its member was paused or resumed.
@@ -60,7 +60,7 @@ impl Pauses {
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Pauses replication to these members, and resumes it to all others. It has an effect whenever
     /// this member leads. The caller must leave a majority unpaused, or the group commits nothing.
     pub fn set_paused(&self, paused: &BTreeSet<MemberId>) {

@@ -13,7 +13,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::rt::AsyncRuntime;
 use parking_lot::Mutex;
 
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{Answer, LogId, MemberId, Payload, Term, Types};
 
 use super::{BoxFuture, RaftGroup};
@@ -100,7 +100,7 @@ pub(super) struct Backlog {
     waker: Option<Waker>,
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// The histogram and moving average of the microseconds from proposal to local apply.
     pub fn commit_us(&self) -> (Histogram, u64) {
         let recent = self.flight.commit_recent_us.load(Ordering::Relaxed);

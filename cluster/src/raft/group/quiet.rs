@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{BoxFuture, RaftGroup, Role};
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{LogId, MemberId, Term, Vote};
 
 /// The beats without a new entry after which a leader makes offers.
@@ -114,7 +114,7 @@ impl<I: Instant> Quiet<I> {
     }
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Whether this member has stopped its timers and heartbeats, because the group is idle.
     pub fn is_quiet(&self) -> bool {
         self.elections.quiet.state.lock().is_quiet

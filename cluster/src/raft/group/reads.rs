@@ -10,10 +10,10 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::rt::AsyncRuntime;
 
 use super::RaftGroup;
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::Term;
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// Whether a majority has answered a request that this leader of `term` sent after the call. If
     /// so, no later leader had been elected at the time of the call.
     ///

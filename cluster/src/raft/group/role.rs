@@ -8,7 +8,7 @@ use openraft::raft::{TransferLeaderRequest, VoteProgress};
 use openraft::rt::{AsyncRuntime, Select2, Watch, WatchReceiver, WatchSender};
 
 use crate::peers::PeerState;
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{LogId, MemberId, Term, Types, Vote, node_of, rank};
 
 use super::{GroupError, RaftGroup, stopped};
@@ -54,7 +54,7 @@ struct Turn {
     seen: Vote,
 }
 
-impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// This member's current role.
     pub fn role(&self) -> Role {
         *self.role.borrow_watched()

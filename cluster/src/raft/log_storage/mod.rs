@@ -171,7 +171,7 @@ impl RaftLog {
         let _ = self.driver.set(driver);
     }
 
-    /// Announces an append to the driver. Returns whether it shares its round with another group.
+    /// Announces an append to the driver. Returns whether it shares its cycle with another group.
     pub(crate) fn expect_append(&self) -> bool {
         self.driver.get().is_some_and(|it| it.expect(self.group))
     }
@@ -484,9 +484,10 @@ fn check_next(index: &LogIndex, entries: &[Entry]) -> io::Result<()> {
     let Some(first) = entries.first().map(|entry| entry.log_id.index) else {
         return Ok(());
     };
-    let next = match index.is_next(first) {
-        true => first,
-        false => index.next_index(),
+    let next = if index.is_next(first) {
+        first
+    } else {
+        index.next_index()
     };
     let gap = |(next, entry): &(u64, &Entry)| entry.log_id.index != *next;
     match (next..).zip(entries).find(gap) {

@@ -14,7 +14,7 @@ use super::{GroupNetwork, Network};
 use crate::raft::codec::{Malformed, Reader, put_log_id, put_vote, take_log_id, take_vote};
 use crate::raft::group::{LeaseOffer, RaftGroup};
 use crate::raft::runtime::NodeRuntime;
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{MemberId, node_of};
 
 /// A group, with its state machine's type erased.
@@ -23,7 +23,7 @@ pub(super) trait Leased: Send + Sync {
     fn answered(&self, sent: (LeaseOffer, TokioInstant), member: MemberId, is_accepted: bool);
 }
 
-impl<M: Machine> Leased for RaftGroup<NodeRuntime, M> {
+impl<M: ReplicatedState> Leased for RaftGroup<NodeRuntime, M> {
     fn beat(&self) -> Option<(LeaseOffer, Vec<MemberId>)> {
         RaftGroup::beat(self)
     }
@@ -59,7 +59,7 @@ impl LeaseOffers {
 
 impl GroupNetwork {
     /// Lets the group go quiet while it is idle. Call this on every member.
-    pub fn share_leases<M: Machine>(&self, group: &Arc<RaftGroup<NodeRuntime, M>>) {
+    pub fn share_leases<M: ReplicatedState>(&self, group: &Arc<RaftGroup<NodeRuntime, M>>) {
         let mut groups = self.shared.leased.lock();
         groups.insert(self.group, Arc::<RaftGroup<_, M>>::downgrade(group));
     }

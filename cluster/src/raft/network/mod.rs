@@ -41,7 +41,7 @@ use crate::peers::Peers;
 use crate::raft::driver::Driver;
 use crate::raft::group::{RaftGroup, Role};
 use crate::raft::runtime::NodeRuntime;
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{MemberId, TokioTypes};
 
 pub use client::Client;
@@ -144,7 +144,7 @@ impl GroupNetwork {
     /// each entry immediately, the others get batches, and local flushes
     /// reach Raft when they can advance the commit. Before this call, all members get entries
     /// immediately.
-    pub fn follow_members<M: Machine>(&self, group: &RaftGroup<NodeRuntime, M>) {
+    pub fn follow_members<M: ReplicatedState>(&self, group: &RaftGroup<NodeRuntime, M>) {
         let quorum = Arc::clone(&self.quorum);
         group.log().keep_with(quorum.clone());
         group.log().drive_with(Arc::clone(&self.shared.driver));

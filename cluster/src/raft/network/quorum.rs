@@ -214,9 +214,10 @@ impl Quorum {
         let Some(streamed) = state.streams.get_mut(&member) else {
             return LATE_MIN;
         };
-        streamed.takes = match streamed.takes.is_zero() {
-            true => took,
-            false => (streamed.takes * 7 + took) / 8,
+        streamed.takes = if streamed.takes.is_zero() {
+            took
+        } else {
+            (streamed.takes * 7 + took) / 8
         };
         if std::mem::take(&mut streamed.owes) {
             streamed.late_until = Some(Instant::now() + LATE_FOR);

@@ -33,7 +33,7 @@ use super::table::{Action, Finding, Log, Member, Peer, decide};
 use crate::ids::{Boot, DiskId};
 use crate::raft::codec::Malformed;
 use crate::raft::group::RaftGroup;
-use crate::raft::state_machine::Machine;
+use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{LeaderId, LogId, MemberId, Membership, Vote, generation_of, node_of};
 use crate::wire::hello::NodeId;
 use crate::{GroupId, METADATA_GROUP};
@@ -143,7 +143,7 @@ impl Unsaved {
 
 impl Report {
     /// The current report of a member.
-    pub fn of<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> Report {
+    pub fn of<R: AsyncRuntime, M: ReplicatedState>(raft: &RaftGroup<R, M>) -> Report {
         let (vote, last) = raft.log().with_index(|log| (log.vote(), log.last()));
         let leader_id = LeaderId {
             term: 0,
@@ -367,9 +367,10 @@ impl Standing {
             // After a restart, the old mark must show again that the held members have gone back.
             return None;
         }
-        let is_recorded = match state.progress.is_recovering {
-            true => state.is_recovery_saved(),
-            false => state.saved.is_some(),
+        let is_recorded = if state.progress.is_recovering {
+            state.is_recovery_saved()
+        } else {
+            state.saved.is_some()
         };
         (is_recorded && state.status_received.contains(&peer)).then_some(Mark {
             disk: state.progress.disk,
@@ -470,7 +471,7 @@ impl Standing {
 
     /// Moves a group's member towards voting, and allows or forbids its elections. Call after each
     /// exchange with a peer. `peers` lists the other members of the cluster.
-    pub async fn review<R: AsyncRuntime, M: Machine>(
+    pub async fn review<R: AsyncRuntime, M: ReplicatedState>(
         &self,
         raft: &RaftGroup<R, M>,
         peers: &[NodeId],

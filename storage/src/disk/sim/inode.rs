@@ -30,9 +30,10 @@ impl Inode {
     }
 
     pub(super) fn check_readable(&self, range: Range<usize>) -> std::io::Result<()> {
-        match range.start.max(self.unreadable.start) < range.end.min(self.unreadable.end) {
-            true => Err(rustix::io::Errno::IO.into()),
-            false => Ok(()),
+        if range.start.max(self.unreadable.start) < range.end.min(self.unreadable.end) {
+            Err(rustix::io::Errno::IO.into())
+        } else {
+            Ok(())
         }
     }
 

@@ -43,9 +43,10 @@ impl Survey<'_> {
     pub fn resume(&self, segment_bytes: u32) -> Result<Location, JournalError> {
         leveret_host::reached("a journal continues after damage");
         for &id in self.segments.range(self.end.segment()..) {
-            let offset = match id == self.end.segment() {
-                true => self.end.offset(),
-                false => SEGMENT_HEADER_BYTES,
+            let offset = if id == self.end.segment() {
+                self.end.offset()
+            } else {
+                SEGMENT_HEADER_BYTES
             };
             let path = segment_path(&self.dir, id);
             let sealed = self.disk.open(&path).and_then(|file| {

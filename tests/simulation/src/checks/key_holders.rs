@@ -93,9 +93,10 @@ impl Checker<'_> {
     /// Whether the guarantees say that the consumer still has this delivery at `at_ms`.
     fn is_held(&self, delivery: &Delivery, at_ms: u64) -> bool {
         let holder = &self.history.connections[delivery.connection];
-        let is_spared = match holder.cancels_on_failover {
-            true => !holder.is_cancelled && self.faults.is_calm(delivery.at_ms, at_ms),
-            false => self.faults.spares(holder.node, delivery.at_ms, at_ms),
+        let is_spared = if holder.cancels_on_failover {
+            !holder.is_cancelled && self.faults.is_calm(delivery.at_ms, at_ms)
+        } else {
+            self.faults.spares(holder.node, delivery.at_ms, at_ms)
         };
         let period = delivery.at_ms.saturating_sub(FAILOVER_MS)..=at_ms;
         let mut deletions = self.ledger.deletions_ms(Stage::Queue(delivery.queue));

@@ -222,10 +222,12 @@ impl Checker<'_> {
             return is_older;
         }
         // A new index forgets the requeues, and may not have reached a higher priority yet.
-        let since_ms = match is_limited && is_requeued(other) {
-            true => other.at_ms,
-            false if priority(other) > priority(delivery) => delivery.at_ms,
-            false => return false,
+        let since_ms = if is_limited && is_requeued(other) {
+            other.at_ms
+        } else if priority(other) > priority(delivery) {
+            delivery.at_ms
+        } else {
+            return false;
         };
         !self.may_have_reset(
             turn.queue,

@@ -707,9 +707,10 @@ impl Change<'_> {
             }
             *known = id;
         }
-        let state = match is_passed_on {
-            true => State::DeadLetter,
-            false => State::Admitted,
+        let state = if is_passed_on {
+            State::DeadLetter
+        } else {
+            State::Admitted
         };
         self.machine.set(seq, id, body_bytes, Some(state));
     }
@@ -731,9 +732,10 @@ impl Change<'_> {
                 self.ledger.restored_alone.push((id, left_ms));
             }
         }
-        let state = match copy.is_passed_on {
-            true => State::DeadLetter,
-            false => State::Waiting,
+        let state = if copy.is_passed_on {
+            State::DeadLetter
+        } else {
+            State::Waiting
         };
         self.machine.set(seq, id, copy.body_bytes, Some(state));
         self.note(seq, Action::Stored);

@@ -87,9 +87,10 @@ impl Checker<'_> {
     /// The free prefetch slots that one consumer of `queue` had throughout this period, if the
     /// queue had a consumer that no fault excuses.
     pub(super) fn free_slots(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> Option<u64> {
-        let transit_ms = match self.faults.is_calm(from_ms, until_ms) {
-            true => TRANSIT_MS,
-            false => FAILOVER_MS,
+        let transit_ms = if self.faults.is_calm(from_ms, until_ms) {
+            TRANSIT_MS
+        } else {
+            FAILOVER_MS
         };
         let (from_ms, until_ms) = (from_ms.checked_sub(TRANSIT_MS)?, until_ms + transit_ms);
         let has_rival = |id: ConnectionId| {

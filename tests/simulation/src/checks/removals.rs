@@ -181,13 +181,12 @@ impl Checker<'_> {
             return Ok(());
         }
         // A message keeps the TTL that its queue had when it arrived. Retention has no history.
-        let rules = match self.is_stream(removal.stage) {
-            true => self.rules_of(removal.stage, at_ms, at_ms),
-            false => {
-                Check::RemovalOfReady.judge(removal.state == Some(State::Waiting))?;
-                let stored_ms = copy.stored_ms.unwrap_or(at_ms);
-                self.rules_of(removal.stage, copy.admitted_ms, stored_ms)
-            }
+        let rules = if self.is_stream(removal.stage) {
+            self.rules_of(removal.stage, at_ms, at_ms)
+        } else {
+            Check::RemovalOfReady.judge(removal.state == Some(State::Waiting))?;
+            let stored_ms = copy.stored_ms.unwrap_or(at_ms);
+            self.rules_of(removal.stage, copy.admitted_ms, stored_ms)
         };
         let own_ms = message
             .expiration_ms
@@ -417,9 +416,10 @@ impl Checker<'_> {
         Check::QueueDelete.judge(is_requested || earliest_ms.is_some())?;
         match (earliest_ms, lifetime.stage) {
             (Some(ms), Stage::Queue(queue)) if !is_requested => {
-                match self.topology.queues[queue].is_auto_delete {
-                    true => Check::AutoDelete.judge(ms <= at_ms),
-                    false => Check::QueueExpiry.judge(!self.is_early(0, ms, at_ms)),
+                if self.topology.queues[queue].is_auto_delete {
+                    Check::AutoDelete.judge(ms <= at_ms)
+                } else {
+                    Check::QueueExpiry.judge(!self.is_early(0, ms, at_ms))
                 }
             }
             _ => Ok(()),

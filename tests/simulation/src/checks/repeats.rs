@@ -81,9 +81,10 @@ impl Checker<'_> {
                             .history
                             .deliveries_of(id)
                             .all(|delivery| delivery.queue != at - 1);
-                    level = level.max(match is_exact {
-                        true => Duplicates::AfterDisturbance,
-                        false => Duplicates::Always,
+                    level = level.max(if is_exact {
+                        Duplicates::AfterDisturbance
+                    } else {
+                        Duplicates::Always
                     });
                     has_stable_key = false;
                 }
@@ -159,9 +160,10 @@ impl Checker<'_> {
             let offsets = std::collections::BTreeSet::from_iter(
                 deliveries.iter().map(|delivery| delivery.offset),
             );
-            return match is_exact {
-                true => Check::StreamOnce.judge(offsets.len() <= copies),
-                false => Ok(()),
+            return if is_exact {
+                Check::StreamOnce.judge(offsets.len() <= copies)
+            } else {
+                Ok(())
             };
         }
         // A requeued message that leaves over a link and returns is a new message.

@@ -124,11 +124,13 @@ impl Checker<'_> {
             .settlement
             .map(|it| it.committed_ms.unwrap_or(it.at_ms));
         let until_ms = settled_ms.map_or(at_ms, |ms| ms.min(at_ms));
-        match self.faults.spares(holder.node, delivery.at_ms, until_ms) {
-            _ if holder.has_automatic_acks => Vec::new(),
-            true => self.exceeded(delivery.queue, delivery.at_ms, until_ms),
+        if holder.has_automatic_acks {
+            Vec::new()
+        } else if self.faults.spares(holder.node, delivery.at_ms, until_ms) {
+            self.exceeded(delivery.queue, delivery.at_ms, until_ms)
+        } else {
             // A fault may have delayed the delivery or its ack.
-            false => self.exceeded(delivery.queue, holder.opened_ms, at_ms),
+            self.exceeded(delivery.queue, holder.opened_ms, at_ms)
         }
     }
 

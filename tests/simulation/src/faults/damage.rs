@@ -208,9 +208,10 @@ impl Fault {
             Damage::Segment if self.random.one_in(2) => remove(&disk, &path),
             Damage::Segment => disk.set_content(&path, &bytes[..start]),
             Damage::Block => {
-                let limit = match at.segment() < proven.segment() {
-                    true => bytes.len(),
-                    false => proven.offset() as usize,
+                let limit = if at.segment() < proven.segment() {
+                    bytes.len()
+                } else {
+                    proven.offset() as usize
                 };
                 end = limit.min(start + self.random.choose([512, 4096]));
                 bytes[start..end].fill(0);

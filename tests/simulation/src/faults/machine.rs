@@ -35,9 +35,10 @@ impl Fault {
 
     /// Ends several nodes at once. They return one by one.
     pub(super) async fn blackout(&mut self) {
-        let end = match self.random.one_in(3) {
-            true => World::crash,
-            false => World::cut_power,
+        let end = if self.random.one_in(3) {
+            World::crash
+        } else {
+            World::cut_power
         };
         let nodes = self.several_nodes().into_iter();
         let mut outages: Vec<_> = nodes.map(|node| end(&self.world, node)).collect();
@@ -82,9 +83,10 @@ impl Fault {
     }
 
     pub(super) async fn stall_disk(&mut self) {
-        let nodes = match self.random.one_in(2) {
-            true => self.raise(1, |it| &mut it.stalls).await,
-            false => self.raise(1, |it| &mut it.journal_stalls).await,
+        let nodes = if self.random.one_in(2) {
+            self.raise(1, |it| &mut it.stalls).await
+        } else {
+            self.raise(1, |it| &mut it.journal_stalls).await
         };
         // A hung machine is often reset, and has much unsynced data by then.
         if self.random.one_in(3) && !self.world.has_faults_ended() {

@@ -308,9 +308,10 @@ impl Fault {
 
     /// Usually the fault's node alone.
     fn some_nodes(&mut self) -> Vec<NodeId> {
-        match self.random.one_in(4) {
-            true => self.several_nodes(),
-            false => vec![self.node],
+        if self.random.one_in(4) {
+            self.several_nodes()
+        } else {
+            vec![self.node]
         }
     }
 }

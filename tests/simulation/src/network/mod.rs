@@ -226,9 +226,10 @@ impl Network {
         let link = *self.link(from, to);
         let losses = u64::from(self.random.permille(link.loss_permille));
         let is_between_nodes = from != CLIENTS && to != CLIENTS;
-        let jitter_ms = match is_between_nodes && self.random.one_in(self.outlier_one_in) {
-            true => OUTLIER_MS,
-            false => self.jitter_ms,
+        let jitter_ms = if is_between_nodes && self.random.one_in(self.outlier_one_in) {
+            OUTLIER_MS
+        } else {
+            self.jitter_ms
         };
         link.delay_ms + losses * RETRANSMIT_MS + self.random.between(0, jitter_ms)
     }
@@ -239,9 +240,10 @@ impl Network {
             return;
         }
         self.ends[end].error = Some(ErrorKind::NotConnected);
-        match std::mem::take(&mut self.ends[end].received).is_empty() {
-            true => self.send(end, Segment::Fin),
-            false => self.send(end, Segment::Reset),
+        if std::mem::take(&mut self.ends[end].received).is_empty() {
+            self.send(end, Segment::Fin)
+        } else {
+            self.send(end, Segment::Reset)
         }
     }
 

@@ -14,7 +14,7 @@ use leveret_client::StreamClient;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Event, short};
 use leveret_stream_codec::{
-    Batch, Compression, Entry, Published, Request, ServerFrame, put_publish,
+    Compression, Entry, Published, Request, ServerFrame, SubEntryBatch, put_publish,
 };
 use tokio::time::{Duration, timeout};
 
@@ -152,7 +152,7 @@ impl Procedure {
         let first = archive.next.replace(archive.next.get() + 3);
         archive.in_chunks.borrow_mut().extend(first..first + 3);
         let (single, mut packed) = (body(first), Vec::new());
-        let batch = Batch::pack(
+        let batch = SubEntryBatch::pack(
             Compression::LZ4,
             [first + 1, first + 2].map(body),
             &mut packed,

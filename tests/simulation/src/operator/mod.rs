@@ -257,9 +257,10 @@ impl Procedure {
             if world.has_faults_ended() {
                 healed_ms.get_or_insert(world.now_ms());
             }
-            let timeout_ms = match trace::has_reached(logs::CANCELLED_MOVE) {
-                true => BACKOFF_TIMEOUT_MS,
-                false => STEP_TIMEOUT_MS,
+            let timeout_ms = if trace::has_reached(logs::CANCELLED_MOVE) {
+                BACKOFF_TIMEOUT_MS
+            } else {
+                STEP_TIMEOUT_MS
             };
             // One attempt can take minutes, and `forget_cluster_node` may need a second one.
             let is_last = healed_ms.is_some_and(|ms| world.now_ms() > ms + timeout_ms);

@@ -173,9 +173,10 @@ impl Procedure {
 
     /// Takes a node out of service, and brings it back with a command or a restart.
     pub(super) async fn drain(&self, node: NodeId) {
-        let (out, back) = match self.one_in(3) {
-            true => ("stop_app", "start_app"),
-            false => ("drain", "revive"),
+        let (out, back) = if self.one_in(3) {
+            ("stop_app", "start_app")
+        } else {
+            ("drain", "revive")
         };
         let _planned = self.planned(node);
         let words = [out, "--timeout", "10"];
@@ -209,10 +210,11 @@ impl Procedure {
     pub(super) async fn restart_all(&self) {
         for node in self.world.members() {
             let check = ["await_online_quorum_plus_one"];
-            match restart_if_safe(&self.world, (node, &check), node).await {
-                true => self.await_running(node).await,
+            if restart_if_safe(&self.world, (node, &check), node).await {
+                self.await_running(node).await;
+            } else {
                 // The operator accepts a pause.
-                false => self.restart(node).await,
+                self.restart(node).await;
             }
         }
         self.completed("rolling restart");

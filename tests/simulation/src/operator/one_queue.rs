@@ -151,9 +151,10 @@ impl Procedure {
             };
             resumes |= error.contains("add --resume");
             is_sent |= error.contains("All messages were sent");
-            match is_sent && error.contains("is not empty") || self.may_have_lost_queues() {
-                true => Ok(()),
-                false => Err(error),
+            if is_sent && error.contains("is not empty") || self.may_have_lost_queues() {
+                Ok(())
+            } else {
+                Err(error)
             }
         })
         .await;

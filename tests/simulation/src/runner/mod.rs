@@ -93,9 +93,10 @@ pub(crate) fn run(options: &Options) -> ExitCode {
             scope.spawn(work);
         }
     });
-    match summary.into_inner().report(options) {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if summary.into_inner().report(options) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 

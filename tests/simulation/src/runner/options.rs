@@ -142,9 +142,10 @@ fn seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
         Some((first, "")) => number(first)?..=u64::MAX,
         Some((first, last)) => number(first)?..=number(last)?,
     };
-    match seeds.is_empty() {
-        true => Err("the range is empty".to_owned()),
-        false => Ok(seeds),
+    if seeds.is_empty() {
+        Err("the range is empty".to_owned())
+    } else {
+        Ok(seeds)
     }
 }
 

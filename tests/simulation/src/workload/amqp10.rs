@@ -341,9 +341,10 @@ impl Amqp10 {
                 }
                 (DETACH, [_, _, error, ..]) => match closed(error) {
                     Closed::Lost(text) if text.starts_with("amqp:resource-deleted") => {
-                        match self.is_consumer {
-                            true => Some(BasicCancel::default().into()),
-                            false => return Err(Closed::Refused(ReplyCode::NotFound.code(), text)),
+                        if self.is_consumer {
+                            Some(BasicCancel::default().into())
+                        } else {
+                            return Err(Closed::Refused(ReplyCode::NotFound.code(), text));
                         }
                     }
                     other => return Err(other),

@@ -78,10 +78,14 @@ impl Habits {
             } else {
                 cx.skewed(1, 60) as u16
             },
-            hold_ms: match cx.uses(Feature::SlowConsumers, 4) {
-                true if queue.may(|it| it.timeout.is_some()) => 5000,
-                true => 3000,
-                false => cx.skewed(20, 3000),
+            hold_ms: if cx.uses(Feature::SlowConsumers, 4) {
+                if queue.may(|it| it.timeout.is_some()) {
+                    5000
+                } else {
+                    3000
+                }
+            } else {
+                cx.skewed(20, 3000)
             },
         }
     }
@@ -201,11 +205,13 @@ impl Consumer<'_> {
         let hung_until_ms = cx.now() + self.habits.hang_ms;
         cx.history().connections[self.connection.id].hung_until_ms = hung_until_ms;
         let until_ms = hung_until_ms
-            + match cx.uses(Feature::BriefConsumers, 2) {
-                _ if self.habits.is_idle => cx.skewed(3000, 40_000),
-                true => cx.skewed(200, 1500),
-                false => cx.skewed(500, 40_000),
-            };
+            + (if self.habits.is_idle {
+                cx.skewed(3000, 40_000)
+            } else if cx.uses(Feature::BriefConsumers, 2) {
+                cx.skewed(200, 1500)
+            } else {
+                cx.skewed(500, 40_000)
+            });
         let mut settle_ms = hung_until_ms;
         while !self.is_cancelled
             && (self.habits.drains || (cx.now() < until_ms && !cx.world.has_faults_ended()))

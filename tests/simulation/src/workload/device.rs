@@ -210,9 +210,10 @@ impl Device {
     async fn visit(&self, cx: &Context) -> Result<()> {
         let (is_last, sent_ms) = (cx.world.has_faults_ended(), cx.now());
         let mut link = connect(cx, "device", LONG_EXPIRY_S).await?;
-        let wait_ms = match is_last {
-            true => REPLY_TIMEOUT_MS,
-            false => cx.skewed(100, 3000),
+        let wait_ms = if is_last {
+            REPLY_TIMEOUT_MS
+        } else {
+            cx.skewed(100, 3000)
         };
         let (is_present, granted_s) =
             await_connack(&mut link, wait_ms).await.inspect_err(|_| {

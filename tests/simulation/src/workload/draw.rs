@@ -126,9 +126,10 @@ impl Draw<'_> {
 
     /// A number in the range, or sometimes 0.
     fn small(&mut self, low: u64, high: u64) -> u64 {
-        match self.random.one_in(8) {
-            true => 0,
-            false => self.random.skewed(low, high),
+        if self.random.one_in(8) {
+            0
+        } else {
+            self.random.skewed(low, high)
         }
     }
 
@@ -291,10 +292,12 @@ impl Draw<'_> {
         // A message that a queue discards tests none of the later queues.
         let discards = if rules.has_dead_letters { 2 } else { 5 };
         if self.uses(Feature::Ttl, discards) {
-            rules.ttl_ms = Some(match queue.is_stream() {
-                true => self.pick(&[1000, 2000, 4000]),
-                false if self.uses(Feature::TightRules, 2) => self.small(1, 30),
-                false => self.small(10, 2500),
+            rules.ttl_ms = Some(if queue.is_stream() {
+                self.pick(&[1000, 2000, 4000])
+            } else if self.uses(Feature::TightRules, 2) {
+                self.small(1, 30)
+            } else {
+                self.small(10, 2500)
             });
         } else if self.uses(Feature::LongTimers, 2) {
             rules.ttl_ms = Some(LONG_MS);
@@ -307,9 +310,10 @@ impl Draw<'_> {
                 rules.max_bytes = Some(self.random.skewed(500, 50_000));
             }
             if !queue.is_stream() && kind > 0 {
-                rules.max_length = Some(match self.uses(Feature::TightRules, 2) {
-                    true => self.random.between(1, 3),
-                    false => self.small(2, 40),
+                rules.max_length = Some(if self.uses(Feature::TightRules, 2) {
+                    self.random.between(1, 3)
+                } else {
+                    self.small(2, 40)
                 });
             }
         }

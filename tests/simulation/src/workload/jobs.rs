@@ -31,10 +31,12 @@ fn has_finished(job: &Value) -> bool {
 /// Moves the messages of a queue to the next one of its chain, until the faults end.
 pub(super) async fn move_messages(cx: Context, id: QueueId) {
     let next = cx.topology().inlet_address(id + 1);
-    let destination = match next.exchange.is_empty() {
-        true => json!({"queue": next.key}),
-        false if cx.topology().queues[id].keeps_routing_keys => json!({"exchange": next.exchange}),
-        false => json!({"exchange": next.exchange, "routing_key": next.key}),
+    let destination = if next.exchange.is_empty() {
+        json!({"queue": next.key})
+    } else if cx.topology().queues[id].keeps_routing_keys {
+        json!({"exchange": next.exchange})
+    } else {
+        json!({"exchange": next.exchange, "routing_key": next.key})
     };
     cx.history().reserved.insert(id);
     while !cx.world.has_faults_ended() {
@@ -59,9 +61,10 @@ pub(super) async fn move_messages(cx: Context, id: QueueId) {
 /// may fail any request.
 pub(super) async fn search_and_delete(cx: &Context, id: QueueId) {
     let queue = &cx.topology().queues[id];
-    let (name, stage) = match queue.inlet == Inlet::Delayed && cx.one_in(2) {
-        true => (cx.topology().delay_queue_name(id), Stage::Inlet(id)),
-        false => (queue_name(id), Stage::Queue(id)),
+    let (name, stage) = if queue.inlet == Inlet::Delayed && cx.one_in(2) {
+        (cx.topology().delay_queue_name(id), Stage::Inlet(id))
+    } else {
+        (queue_name(id), Stage::Queue(id))
     };
     if cx.uses(Feature::MessageSearches, 2) {
         let operation = ["search", "summary", "unacked"][cx.between(0, 2) as usize];

@@ -150,9 +150,10 @@ async fn count_during_move(cx: &Context, keys: &str) -> Result<()> {
 /// Draws a queue of the topology or its delay queue, and its new replicas.
 fn draw_count(cx: &Context) -> (String, String) {
     let id = cx.between(0, cx.topology().queues.len() as u64 - 1) as usize;
-    let name = match cx.topology().queues[id].inlet == Inlet::Delayed && cx.one_in(2) {
-        true => cx.topology().delay_queue_name(id),
-        false => queue_name(id),
+    let name = if cx.topology().queues[id].inlet == Inlet::Delayed && cx.one_in(2) {
+        cx.topology().delay_queue_name(id)
+    } else {
+        queue_name(id)
     };
     let count = match cx.between(0, 3) {
         0 => return (name, "all".to_owned()),

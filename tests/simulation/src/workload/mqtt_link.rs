@@ -74,13 +74,13 @@ impl Link {
                     return Ok(packet);
                 }
                 self.input.reserve(4096);
-                let moved = match self.output.is_empty() {
-                    true => self.stream.read_buf(&mut self.input).await,
-                    false => self
-                        .stream
+                let moved = if self.output.is_empty() {
+                    self.stream.read_buf(&mut self.input).await
+                } else {
+                    self.stream
                         .write(&self.output)
                         .await
-                        .inspect(|count| drop(self.output.drain(..*count))),
+                        .inspect(|count| drop(self.output.drain(..*count)))
                 };
                 if moved.map_err(|it| it.to_string())? == 0 {
                     return Err("the broker closed the socket".to_owned());

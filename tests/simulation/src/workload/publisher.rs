@@ -186,9 +186,10 @@ impl Publisher {
         let route = &topology.routes[self.route];
         let mut message = Message {
             route: self.route,
-            body_bytes: match cx.uses(Feature::LargeMessages, 25) {
-                true => cx.skewed(10_000, 1_500_000),
-                false => cx.skewed(1, 2000) - 1,
+            body_bytes: if cx.uses(Feature::LargeMessages, 25) {
+                cx.skewed(10_000, 1_500_000)
+            } else {
+                cx.skewed(1, 2000) - 1
             } as usize,
             has_large_header: !self.prefers_amqp10
                 && !self.prefers_stomp
@@ -296,9 +297,10 @@ impl Publisher {
                 .in_flight
                 .front()
                 .map(|&(id, index)| self.cx.history().messages[id].publishes[index].at_ms);
-            return match oldest.is_some_and(|at_ms| self.cx.now() > at_ms + REPLY_TIMEOUT_MS) {
-                true => Err(connection.failed(Closed::Lost("no confirm".to_owned()))),
-                false => Ok(false),
+            return if oldest.is_some_and(|at_ms| self.cx.now() > at_ms + REPLY_TIMEOUT_MS) {
+                Err(connection.failed(Closed::Lost("no confirm".to_owned())))
+            } else {
+                Ok(false)
             };
         };
         if connection.is_translated() && self.cx.may_have_lost_metadata(false) {

@@ -129,14 +129,15 @@ impl World {
         let excluded = asked.map_or(0, |_| self.0.excluded.borrow().len());
         let eligible = self.0.fewest_members.get().saturating_sub(excluded).max(1);
         let replicas = asked.unwrap_or(usize::MAX).min(eligible);
-        match stored.durable {
+        if stored.durable {
             // Each loss of synced data is repaired before the next one.
-            true => {
-                replicas == 1 && !losers.is_empty() && LOSS_REPORTS.into_iter().any(has_reached)
-            }
+
+            replicas == 1 && !losers.is_empty() && LOSS_REPORTS.into_iter().any(has_reached)
+        } else if asked.is_none() && !self.has_lost_logs() {
             // Removals alone do not empty a queue that is on every node.
-            false if asked.is_none() && !self.has_lost_logs() => false,
-            false => losers.len() * 2 >= replicas && self.is_disturbed_since(since_ms),
+            false
+        } else {
+            losers.len() * 2 >= replicas && self.is_disturbed_since(since_ms)
         }
     }
 

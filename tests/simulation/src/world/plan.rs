@@ -53,9 +53,10 @@ impl Plan {
         let mut plan = Plan {
             standalone: nodes == 1 && !random.one_in(4),
             zones: random.choose([0, 0, 2, 3]),
-            fault_ms: match random.one_in(12) {
-                true => random.between(20_000, 45_000),
-                false => random.skewed(3000, 15_000),
+            fault_ms: if random.one_in(12) {
+                random.between(20_000, 45_000)
+            } else {
+                random.skewed(3000, 15_000)
             },
             sync_ms: random.choose([0, 1, 2, 8, 20]),
             ..Plan::with_defaults(nodes)

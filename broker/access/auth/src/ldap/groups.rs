@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::session::{Session, visible};
+use super::session::{LdapSession, visible};
 use super::wire::{Scope, Search};
 use crate::backend::{Denial, failed};
 
@@ -34,7 +34,7 @@ impl Walk {
     /// Whether the user is in `group`; `None` if `base` is missing or hidden.
     pub(super) async fn reaches(
         &mut self,
-        session: &mut Session,
+        session: &mut LdapSession,
         group: &str,
         attribute: &str,
         (base, scope): (&str, Scope),

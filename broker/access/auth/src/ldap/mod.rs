@@ -22,7 +22,7 @@ use account::{Account, QueryAccount, QueryAccounts};
 pub(crate) use dn::Dn;
 use pool::Pool;
 use query::Query;
-use session::{Bind, Session};
+use session::{Bind, LdapSession};
 use status::AccountStatus;
 use variables::Variables;
 use wire::{Scope, Search};
@@ -195,7 +195,7 @@ impl Directory {
         &self,
         user: &str,
         password: Option<&[u8]>,
-    ) -> Result<(String, Account, Session), Denial> {
+    ) -> Result<(String, Account, LdapSession), Denial> {
         let variables = Variables::new(&[("username", user)]);
         // A client must not get around the base of the lookup by typing a DN.
         if let (Some(lookup), Some(_), Some(_)) = (&self.lookup, password, Dn::parse(user))
@@ -204,7 +204,7 @@ impl Directory {
         {
             return Err(refused("the DN is not below `auth_ldap.dn_lookup_base`"));
         }
-        let session_as = |account| Session::new(&self.pool, Bind::Login(account));
+        let session_as = |account| LdapSession::new(&self.pool, Bind::Login(account));
         let mut dn = None;
         let lookup = self.lookup.as_ref();
         if let Some(account) = lookup.and_then(|lookup| lookup.account.clone()) {
@@ -235,7 +235,7 @@ impl Directory {
     }
 
     /// The user's DN. As in RabbitMQ, the pattern applies unless the lookup finds exactly one entry.
-    async fn dn(&self, session: &mut Session, variables: &Variables) -> Result<String, Denial> {
+    async fn dn(&self, session: &mut LdapSession, variables: &Variables) -> Result<String, Denial> {
         if let Some(lookup) = &self.lookup {
             let value = variables.text(&self.dn_pattern);
             let search = Search {
@@ -290,7 +290,7 @@ impl Authorizer for User {
             given.push(("user_dn", &self.dn));
             let variables = Variables::new(&given);
             let mut session =
-                Session::new(&self.directory.pool, Bind::Check(Arc::clone(&self.account)));
+                LdapSession::new(&self.directory.pool, Bind::Check(Arc::clone(&self.account)));
             let query = request.select(&self.directory.checks);
             allow_if(query.evaluate(&mut session, &variables).await? == Some(true))?;
             self.status.check(&mut session, &self.dn).await

@@ -7,7 +7,7 @@ use leveret_config::Term;
 use leveret_topology::Pattern;
 
 use super::groups::Walk;
-use super::session::Session;
+use super::session::LdapSession;
 use super::variables::Variables;
 use super::wire::{Entry, Scope, Search};
 use crate::backend::{Boxed, Denial};
@@ -80,7 +80,7 @@ impl Strings {
     /// Returns `None` if the entry is missing or hidden, or the regular expression cannot be filled.
     async fn values(
         &self,
-        session: &mut Session,
+        session: &mut LdapSession,
         variables: &Variables,
         is_regex: bool,
     ) -> Result<Option<Vec<String>>, Denial> {
@@ -152,7 +152,7 @@ impl Query {
     /// Evaluates the query; `None` is undecided.
     pub(super) fn evaluate<'a>(
         &'a self,
-        session: &'a mut Session,
+        session: &'a mut LdapSession,
         variables: &'a Variables,
     ) -> Boxed<'a, Option<bool>> {
         Box::pin(async move {
@@ -232,7 +232,7 @@ fn matches_any(subjects: &[String], patterns: &[String]) -> Option<bool> {
 
 /// Reads one entry. Returns `None` if it is missing or hidden.
 async fn read(
-    session: &mut Session,
+    session: &mut LdapSession,
     dn: &str,
     attribute: Option<&str>,
 ) -> Result<Option<Entry>, Denial> {
@@ -249,7 +249,7 @@ async fn read(
 }
 
 async fn exists(
-    session: &mut Session,
+    session: &mut LdapSession,
     base: &str,
     equals: Option<(&str, &str)>,
 ) -> Result<Option<bool>, Denial> {
@@ -267,7 +267,7 @@ async fn exists(
 
 /// Whether a chain of groups leads from the user to `group`.
 async fn is_nested(
-    session: &mut Session,
+    session: &mut LdapSession,
     user_dn: &str,
     group: &str,
     attribute: &str,
@@ -338,7 +338,7 @@ mod tests {
                 None,
             ),
         ] {
-            let mut session = Session::new(&pool, Bind::Login(Account::default()));
+            let mut session = LdapSession::new(&pool, Bind::Login(Account::default()));
             let result = parse(query)
                 .unwrap()
                 .evaluate(&mut session, &variables)

@@ -22,7 +22,7 @@ pub(super) enum Bind {
 }
 
 /// Operations under one account. It connects on first use, and returns its connection on drop.
-pub(super) struct Session {
+pub(super) struct LdapSession {
     pool: Arc<Pool>,
     bind: Bind,
     /// `None` during an operation, so that a failed or cancelled one drops the connection.
@@ -41,9 +41,9 @@ pub(super) fn visible(code: u32, entries: Vec<Entry>) -> Result<Option<Vec<Entry
     }
 }
 
-impl Session {
-    pub(super) fn new(pool: &Arc<Pool>, bind: Bind) -> Session {
-        Session {
+impl LdapSession {
+    pub(super) fn new(pool: &Arc<Pool>, bind: Bind) -> LdapSession {
+        LdapSession {
             pool: Arc::clone(pool),
             bind,
             connection: None,
@@ -71,13 +71,16 @@ impl Session {
             }
             (None, Bind::Login(account)) => {
                 let bound = self.pool.bind(account).await?;
-                bound.map_err(|code| match account.is_user {
-                    true => refused(format!(
-                        "the directory refused the bind with result code {code}"
-                    )),
-                    false => failed(format!(
-                        "the service account was refused with result code {code}"
-                    )),
+                bound.map_err(|code| {
+                    if account.is_user {
+                        refused(format!(
+                            "the directory refused the bind with result code {code}"
+                        ))
+                    } else {
+                        failed(format!(
+                            "the service account was refused with result code {code}"
+                        ))
+                    }
                 })
             }
         }
@@ -111,7 +114,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for LdapSession {
     fn drop(&mut self) {
         let account = match &self.bind {
             Bind::Login(_) => Weak::new(),

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Dn;
-use super::session::Session;
+use super::session::LdapSession;
 use super::wire::{Scope, Search};
 use crate::backend::{Denial, refused};
 
@@ -35,7 +35,7 @@ pub(super) struct AccountStatus {
 
 impl AccountStatus {
     /// Refuses an account that is no longer active. It causes no bind.
-    pub(super) async fn check(&self, session: &mut Session, dn: &str) -> Result<(), Denial> {
+    pub(super) async fn check(&self, session: &mut LdapSession, dn: &str) -> Result<(), Denial> {
         if !session.is_connected() || Dn::parse(dn).is_none() {
             return Ok(());
         }
@@ -51,9 +51,10 @@ impl AccountStatus {
             (NO_SUCH_OBJECT, _) => false,
             _ => return Ok(()),
         };
-        match self.was_active.fetch_or(is_active, Ordering::Relaxed) && !is_active {
-            true => Err(refused("the account is deleted or disabled")),
-            false => Ok(()),
+        if self.was_active.fetch_or(is_active, Ordering::Relaxed) && !is_active {
+            Err(refused("the account is deleted or disabled"))
+        } else {
+            Ok(())
         }
     }
 }

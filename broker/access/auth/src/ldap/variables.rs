@@ -84,9 +84,10 @@ impl Variables {
                 && !pattern.contains('=')
                 && logon_name(value)
                     .is_some_and(|(domain, user)| is_plain(domain) && is_plain(user));
-            match name == "user_dn" || is_logon {
-                true => Some(value.to_owned()),
-                false => Some(escape_dn(value)),
+            if name == "user_dn" || is_logon {
+                Some(value.to_owned())
+            } else {
+                Some(escape_dn(value))
             }
         })
     }

@@ -142,9 +142,10 @@ impl<S: Stream> Connection<S> {
         bytes.resize(start + length, 0);
         self.stream.read_exact(&mut bytes[start..]).await?;
         let (_, message) = LdapMessage::from_ber(&bytes).map_err(|_| malformed())?;
-        match message.message_id.0 == u32::from(self.id) && !lacks_result_code(&bytes[start..]) {
-            true => Ok(message.protocol_op.to_static()),
-            false => Err(malformed()),
+        if message.message_id.0 == u32::from(self.id) && !lacks_result_code(&bytes[start..]) {
+            Ok(message.protocol_op.to_static())
+        } else {
+            Err(malformed())
         }
     }
 

@@ -102,9 +102,10 @@ impl ResourceServer {
             .collect();
         for path in &self.scope_paths {
             // A claim's own name may contain dots, as the URLs of Auth0 do.
-            let steps: Vec<&str> = match claims.contains_key(path) {
-                true => vec![path],
-                false => path.split('.').collect(),
+            let steps: Vec<&str> = if claims.contains_key(path) {
+                vec![path]
+            } else {
+                path.split('.').collect()
             };
             if let Some((first, rest)) = steps.split_first()
                 && let Some(value) = claims.get(*first)

@@ -95,9 +95,12 @@ impl OAuth {
         let audience = claims::words(token.claims.get("aud"));
         let is_named = |server: &ResourceServer| audience.contains(&server.id.as_str());
         let names_any = self.servers.iter().any(|(server, _)| is_named(server));
-        let mut candidates = self.servers.iter().filter(|(server, _)| match names_any {
-            true => is_named(server),
-            false => !server.verifies_audience,
+        let mut candidates = self.servers.iter().filter(|(server, _)| {
+            if names_any {
+                is_named(server)
+            } else {
+                !server.verifies_audience
+            }
         });
         match (candidates.next(), candidates.next()) {
             (Some(only), None) => Ok(only),

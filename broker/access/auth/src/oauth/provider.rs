@@ -328,9 +328,10 @@ impl Provider {
             Some((id.to_owned(), key))
         });
         let keys: HashMap<String, DecodingKey> = usable.collect();
-        match keys.is_empty() {
-            true => Err(endpoint.failure("the key set has no usable key")),
-            false => Ok(keys),
+        if keys.is_empty() {
+            Err(endpoint.failure("the key set has no usable key"))
+        } else {
+            Ok(keys)
         }
     }
 }

@@ -96,9 +96,10 @@ impl Endpoint {
     /// Like [`Endpoint::new`], but refuses plain HTTP to another host.
     pub(crate) fn secure(url: &str, pool: &Arc<Pool>) -> Result<Endpoint, String> {
         let endpoint = Endpoint::new(url, pool)?;
-        match is_secure(&endpoint.url) {
-            true => Ok(endpoint),
-            false => Err("expected an https URL; http is accepted only on loopback".to_owned()),
+        if is_secure(&endpoint.url) {
+            Ok(endpoint)
+        } else {
+            Err("expected an https URL; http is accepted only on loopback".to_owned())
         }
     }
 

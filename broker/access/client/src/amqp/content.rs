@@ -88,9 +88,10 @@ impl PartialMessage {
             .ok_or("the peer sent a message body before its content header")?;
         self.content.body.extend_from_slice(part);
         let received = self.content.body.len() as u64;
-        match received > size {
-            true => Err("a body is longer than its header declares".to_owned()),
-            false => Ok(received == size),
+        if received > size {
+            Err("a body is longer than its header declares".to_owned())
+        } else {
+            Ok(received == size)
         }
     }
 

@@ -280,9 +280,10 @@ impl Client {
 
     /// The properties without their original, if the peer cannot take it.
     fn plain(&self, properties: &[u8]) -> Option<Vec<u8>> {
-        match self.carries_originals && self.fits_frame(properties) {
-            true => None,
-            false => PropertiesRef::new(properties).without_original(),
+        if self.carries_originals && self.fits_frame(properties) {
+            None
+        } else {
+            PropertiesRef::new(properties).without_original()
         }
     }
 
@@ -473,9 +474,10 @@ impl Client {
     /// # Errors
     /// The peer closed the channel or the connection, or the connection was lost.
     pub async fn step(&mut self, read: bool) -> Result<Option<Event>, Closed> {
-        let mut incoming = match read && !self.pending.is_empty() {
-            true => self.pending.pop_front(),
-            false => self.advance(read).await?,
+        let mut incoming = if read && !self.pending.is_empty() {
+            self.pending.pop_front()
+        } else {
+            self.advance(read).await?
         };
         if let Some(Incoming {
             method: Method::BasicReturn(method),
@@ -547,15 +549,16 @@ impl Client {
             }
             let waited = self.has_output();
             let progress = poll_fn(|cx| self.poll_io(cx, read));
-            let result = match no_heartbeats {
-                true => progress.await,
-                false => match timeout_at(next_heartbeat, progress).await {
+            let result = if no_heartbeats {
+                progress.await
+            } else {
+                match timeout_at(next_heartbeat, progress).await {
                     Ok(result) => result,
                     Err(_) => {
                         self.heartbeat(read)?;
                         continue;
                     }
-                },
+                }
             };
             // A close method that the peer sent before it disconnected is the more useful error.
             if let Err(why) = result {
@@ -579,9 +582,10 @@ impl Client {
         if !read {
             self.received_at = now;
         }
-        match now.duration_since(self.received_at) > self.silence_max {
-            true => Err(Closed::Lost("missed heartbeats from the peer".to_owned())),
-            false => Ok(()),
+        if now.duration_since(self.received_at) > self.silence_max {
+            Err(Closed::Lost("missed heartbeats from the peer".to_owned()))
+        } else {
+            Ok(())
         }
     }
 
@@ -648,9 +652,10 @@ impl Client {
                 Poll::Pending => {}
             }
         }
-        match progress {
-            true => Poll::Ready(Ok(())),
-            false => Poll::Pending,
+        if progress {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
         }
     }
 
@@ -692,9 +697,10 @@ impl Client {
                         ),
                         _ => partial.body(frame.payload),
                     };
-                    match complete.map_err(garbled)? {
-                        true => self.partial.take().map(PartialMessage::finish),
-                        false => None,
+                    if complete.map_err(garbled)? {
+                        self.partial.take().map(PartialMessage::finish)
+                    } else {
+                        None
                     }
                 }
             };

@@ -279,9 +279,10 @@ impl Uri {
 
     /// The SASL mechanisms to try, in order.
     pub fn mechanisms(&self) -> &[Mechanism] {
-        match self.mechanisms.is_empty() {
-            true => &[Mechanism::Plain, Mechanism::AmqPlain],
-            false => &self.mechanisms,
+        if self.mechanisms.is_empty() {
+            &[Mechanism::Plain, Mechanism::AmqPlain]
+        } else {
+            &self.mechanisms
         }
     }
 }
@@ -292,9 +293,10 @@ fn redact_query(query: &str) -> String {
         .split('&')
         .filter(|pair| !pair.is_empty() && !pair.to_ascii_lowercase().contains("password"))
         .collect();
-    match shown.is_empty() {
-        true => String::new(),
-        false => format!("?{}", shown.join("&")),
+    if shown.is_empty() {
+        String::new()
+    } else {
+        format!("?{}", shown.join("&"))
     }
 }
 

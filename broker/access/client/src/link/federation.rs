@@ -4,8 +4,8 @@ use crate::amqp::uri::Uri;
 use serde_json::Value;
 
 use super::shovel::{
-    Check, MayEnter, Wrong, ack_mode, boolean, hidden, number, one_of, pair, should, term, text,
-    unrecognised,
+    Check, FieldError, MayEnter, ack_mode, boolean, hidden, number, one_of, pair, should, term,
+    text, unrecognised,
 };
 
 /// The component name of upstreams.
@@ -76,7 +76,7 @@ fn uri_texts(value: &Value) -> &[Value] {
 
 /// Checks the URIs of a new upstream, without their queries. One usable URI is enough, because
 /// the link works with it.
-pub(crate) fn check_addresses(value: &Value) -> Wrong {
+pub(crate) fn check_addresses(value: &Value) -> FieldError {
     if !upstream_uris(value).is_empty() {
         return None;
     }
@@ -88,7 +88,7 @@ pub(crate) fn check_addresses(value: &Value) -> Wrong {
 
 /// Checks that the user may enter the virtual hosts of this broker that an upstream names. A URI
 /// without a host needs no password; without a virtual host it means `own_vhost`.
-pub(crate) fn check_access(own_vhost: &str, value: &Value, may_enter: MayEnter<'_>) -> Wrong {
+pub(crate) fn check_access(own_vhost: &str, value: &Value, may_enter: MayEnter<'_>) -> FieldError {
     let uris = upstream_uris(value);
     let mut local = uris.iter().filter(|uri| uri.host.is_none());
     local.find_map(|uri| may_enter(uri.vhost.as_deref().unwrap_or(own_vhost)).err())
@@ -114,7 +114,7 @@ fn upstream(name: &str, value: &Value, required: (&str, Check)) -> Vec<String> {
 }
 
 /// Checks only the scheme: RabbitMQ knows query options that Leveret's client refuses.
-fn uris(name: &str, value: &Value) -> Wrong {
+fn uris(name: &str, value: &Value) -> FieldError {
     match value {
         Value::String(uri) => {
             let scheme = uri

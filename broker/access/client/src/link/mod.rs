@@ -31,12 +31,13 @@ pub fn check(
         }
         other => federation::validate(other, &set.name, &set.value),
     };
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(Refusal::new(
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(Refusal::new(
             ReplyCode::PreconditionFailed,
             format!("Validation failed\n\n{}\n", errors.join("\n")),
-        )),
+        ))
     }
 }
 

@@ -14,8 +14,8 @@ pub const COMPONENT: &str = "shovel";
 pub type MayEnter<'a> = &'a dyn Fn(&str) -> Result<(), String>;
 
 /// A field's validation error, if any.
-pub(crate) type Wrong = Option<String>;
-pub(crate) type Check = fn(&str, &Value) -> Wrong;
+pub(crate) type FieldError = Option<String>;
+pub(crate) type Check = fn(&str, &Value) -> FieldError;
 
 /// A value of JSON as RabbitMQ prints it: an Erlang term, with objects as lists of pairs.
 pub(crate) fn term(value: &Value) -> String {
@@ -44,35 +44,35 @@ pub(crate) fn term(value: &Value) -> String {
     }
 }
 
-pub(crate) fn should(name: &str, what: &str, value: &Value) -> Wrong {
+pub(crate) fn should(name: &str, what: &str, value: &Value) -> FieldError {
     Some(format!(
         "{name} should be {what}, actually was {}",
         term(value)
     ))
 }
 
-pub(crate) fn text(name: &str, value: &Value) -> Wrong {
+pub(crate) fn text(name: &str, value: &Value) -> FieldError {
     match value {
         Value::String(_) => None,
         _ => should(name, "binary", value),
     }
 }
 
-pub(crate) fn number(name: &str, value: &Value) -> Wrong {
+pub(crate) fn number(name: &str, value: &Value) -> FieldError {
     match value {
         Value::Number(_) => None,
         _ => should(name, "a number", value),
     }
 }
 
-pub(crate) fn boolean(name: &str, value: &Value) -> Wrong {
+pub(crate) fn boolean(name: &str, value: &Value) -> FieldError {
     match value {
         Value::Bool(_) => None,
         _ => should(name, "boolean", value),
     }
 }
 
-fn table(name: &str, value: &Value) -> Wrong {
+fn table(name: &str, value: &Value) -> FieldError {
     match value {
         Value::Object(fields) => leveret_topology::arguments_from_json(fields)
             .err()
@@ -85,7 +85,7 @@ fn table(name: &str, value: &Value) -> Wrong {
     }
 }
 
-pub(crate) fn one_of(name: &str, value: &Value, words: &[&str]) -> Wrong {
+pub(crate) fn one_of(name: &str, value: &Value, words: &[&str]) -> FieldError {
     let Value::String(word) = value else {
         return should(name, "binary", value);
     };
@@ -96,15 +96,15 @@ pub(crate) fn one_of(name: &str, value: &Value, words: &[&str]) -> Wrong {
     should(name, &format!("one of [{}]", quoted.join(",")), value)
 }
 
-pub(crate) fn ack_mode(name: &str, value: &Value) -> Wrong {
+pub(crate) fn ack_mode(name: &str, value: &Value) -> FieldError {
     one_of(name, value, &["no-ack", "on-publish", "on-confirm"])
 }
 
-fn unroutable(name: &str, value: &Value) -> Wrong {
+fn unroutable(name: &str, value: &Value) -> FieldError {
     one_of(name, value, &["keep", "drop"])
 }
 
-fn protocol(name: &str, value: &Value) -> Wrong {
+fn protocol(name: &str, value: &Value) -> FieldError {
     match value.as_str() {
         Some("local") => None,
         _ => one_of(name, value, &["amqp10", "amqp091"]),
@@ -120,18 +120,19 @@ pub(crate) fn speaks_amqp10(value: &Value, side: &str) -> bool {
 }
 
 /// An AMQP 1.0 source has no length to ask for.
-fn count_or_never(name: &str, value: &Value) -> Wrong {
-    match value.is_u64() || value == "never" {
-        true => None,
-        false => should(
+fn count_or_never(name: &str, value: &Value) -> FieldError {
+    if value.is_u64() || value == "never" {
+        None
+    } else {
+        should(
             name,
             "a number greater than or equal to 0 or \"never\"",
             value,
-        ),
+        )
     }
 }
 
-fn texts(name: &str, value: &Value) -> Wrong {
+fn texts(name: &str, value: &Value) -> FieldError {
     match value {
         Value::Object(fields) => fields.iter().find_map(|(key, value)| text(key, value)),
         other => table(name, other),
@@ -139,7 +140,7 @@ fn texts(name: &str, value: &Value) -> Wrong {
 }
 
 /// The error for an AMQP 1.0 URI without a host.
-fn hostless(name: &str, value: &Value) -> Wrong {
+fn hostless(name: &str, value: &Value) -> FieldError {
     let all = value
         .as_array()
         .map_or(std::slice::from_ref(value), Vec::as_slice);
@@ -150,7 +151,7 @@ fn hostless(name: &str, value: &Value) -> Wrong {
 }
 
 /// A name or a key, which AMQP 0-9-1 sends as a short string.
-fn short_text(name: &str, value: &Value) -> Wrong {
+fn short_text(name: &str, value: &Value) -> FieldError {
     match value.as_str() {
         Some(given) if given.len() > usize::from(u8::MAX) => {
             should(name, "255 bytes at most", value)
@@ -159,14 +160,14 @@ fn short_text(name: &str, value: &Value) -> Wrong {
     }
 }
 
-fn seconds(name: &str, value: &Value) -> Wrong {
+fn seconds(name: &str, value: &Value) -> FieldError {
     match value.as_u64() {
         Some(1..) => None,
         _ => should(name, "a positive integer", value),
     }
 }
 
-fn delete_after(name: &str, value: &Value) -> Wrong {
+fn delete_after(name: &str, value: &Value) -> FieldError {
     match value {
         Value::String(word) if word == "never" || word == "queue-length" => None,
         Value::Number(number) if number.is_u64() => None,
@@ -195,7 +196,7 @@ pub const PROPERTIES: &[(&str, Property, bool)] = &[
     ("cluster_id", Property::ClusterId, false),
 ];
 
-fn properties(name: &str, value: &Value) -> Wrong {
+fn properties(name: &str, value: &Value) -> FieldError {
     let fields = match value {
         Value::Object(fields) => fields,
         Value::Array(items) if items.is_empty() => return None,
@@ -205,9 +206,10 @@ fn properties(name: &str, value: &Value) -> Wrong {
         let Some((_, _, is_number)) = PROPERTIES.iter().find(|(known, ..)| known == key) else {
             return unrecognised(&[pair(key, value)], name);
         };
-        let wrong = match is_number {
-            true => number(key, value),
-            false => text(key, value),
+        let wrong = if *is_number {
+            number(key, value)
+        } else {
+            text(key, value)
         };
         if wrong.is_some() {
             return wrong;
@@ -223,7 +225,7 @@ fn properties(name: &str, value: &Value) -> Wrong {
     None
 }
 
-fn uri(name: &str, value: &Value, may_enter: MayEnter<'_>) -> Wrong {
+fn uri(name: &str, value: &Value, may_enter: MayEnter<'_>) -> FieldError {
     let texts: Vec<&Value> = match value {
         Value::String(_) => vec![value],
         Value::Array(items) if !items.is_empty() => items.iter().collect(),
@@ -326,7 +328,7 @@ pub fn keys() -> impl Iterator<Item = &'static str> {
 }
 
 /// One error that lists all unknown keys, if there are any.
-pub(crate) fn unrecognised(terms: &[String], name: &str) -> Wrong {
+pub(crate) fn unrecognised(terms: &[String], name: &str) -> FieldError {
     let terms = terms.join(",");
     (!terms.is_empty()).then(|| format!("Unrecognised terms [{terms}] in {name}"))
 }

@@ -174,9 +174,10 @@ struct SocketAddrParts(u128, u16);
 
 impl SocketAddrParts {
     fn address(&self, six: bool) -> SocketAddr {
-        let ip = match six {
-            true => IpAddr::V6(Ipv6Addr::from_bits(self.0)),
-            false => IpAddr::V4(Ipv4Addr::from_bits((self.0 & 0xffff_ffff) as u32)),
+        let ip = if six {
+            IpAddr::V6(Ipv6Addr::from_bits(self.0))
+        } else {
+            IpAddr::V4(Ipv4Addr::from_bits((self.0 & 0xffff_ffff) as u32))
         };
         SocketAddr::new(ip, self.1)
     }

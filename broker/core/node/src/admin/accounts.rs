@@ -116,8 +116,8 @@ impl Accounts {
                 }
                 GroupHandle::Replicated(group) if group.cluster.groups.forwarding.has_moved(id) => {
                     let mut sum = Account::default();
-                    for mirrored in group.cluster.groups.all_groups() {
-                        sum.add(&mirrored.group.account(id));
+                    for hosted in group.cluster.groups.all_groups() {
+                        sum.add(&hosted.group.account(id));
                     }
                     Some(sum)
                 }

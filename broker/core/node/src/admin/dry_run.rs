@@ -106,9 +106,12 @@ impl DryRun<'_> {
         if !self.0.mode.is_standalone() {
             return self.disconnect();
         }
-        let mut losses = self.of_queues(|queue| match queue.durable && !queue.is_exclusive() {
-            true => Some(Extent::Transient),
-            false => Some(Extent::All),
+        let mut losses = self.of_queues(|queue| {
+            if queue.durable && !queue.is_exclusive() {
+                Some(Extent::Transient)
+            } else {
+                Some(Extent::All)
+            }
         });
         losses.retain(|loss| loss.messages != Some(0));
         losses
@@ -222,9 +225,11 @@ fn exclusive_loss(queue: &QueueInfo, node: u64) -> Option<Extent> {
 fn extent(view: &GroupView, survivors: &BTreeSet<u64>) -> Option<Extent> {
     let survives = |node| survivors.contains(&node) && !view.lost_logs.contains(&node);
     let has_heir = is_durable(view.id) && survivors.iter().any(|node| view.has_voter(*node));
-    match view.has_majority(survives) {
-        true => None,
-        false if has_heir => Some(Extent::Unreplicated),
-        false => Some(Extent::All),
+    if view.has_majority(survives) {
+        None
+    } else if has_heir {
+        Some(Extent::Unreplicated)
+    } else {
+        Some(Extent::All)
     }
 }

@@ -177,7 +177,7 @@ impl Overview {
         let Some(cluster) = self.mode.member() else {
             return Some((ReplicaRole::Leader, None));
         };
-        let raft = cluster.groups.mirrored(group)?.raft.get()?;
+        let raft = cluster.groups.hosted(group)?.raft.get()?;
         let figures = raft.figures();
         let role = match figures.leader {
             Some(leader) if leader == raft.member() => ReplicaRole::Leader,
@@ -225,7 +225,7 @@ impl ClusterParts {
         let voters = figures.voters.len();
         let raft = self
             .groups
-            .mirrored(number)
+            .hosted(number)
             .and_then(|group| group.raft.get());
         let paused = raft.map(|raft| raft.paused()).unwrap_or_default();
         let live = figures

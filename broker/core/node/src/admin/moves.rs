@@ -133,7 +133,7 @@ impl QueueMoves<'_> {
                 .member()
                 .into_iter()
                 .flat_map(|cluster| cluster.groups.base_groups());
-            let ids = all.map(|mirrored| mirrored.group.id());
+            let ids = all.map(|hosted| hosted.group.id());
             return (
                 ids.filter(|id| is_durable(*id) == is_durable(group))
                     .collect(),

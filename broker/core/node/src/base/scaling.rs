@@ -25,9 +25,10 @@ pub(crate) fn active_workers(config: &Config) -> usize {
 /// host has no say in it.
 pub(crate) fn local_groups(config: &Config) -> GroupId {
     const DEFAULT: GroupId = 4;
-    match config.explicit.queue_groups {
-        true => DEFAULT.max(config.cluster.queue_groups.into()),
-        false => DEFAULT,
+    if config.explicit.queue_groups {
+        DEFAULT.max(config.cluster.queue_groups.into())
+    } else {
+        DEFAULT
     }
 }
 

@@ -293,9 +293,10 @@ impl Base {
 
     /// The newest version whose commands, entries, messages and files may be used.
     pub fn cluster_version(&self) -> Version {
-        match self.store.mode().clustered {
-            true => self.topology().cluster_version(),
-            false => self.store.data_version(),
+        if self.store.mode().clustered {
+            self.topology().cluster_version()
+        } else {
+            self.store.data_version()
         }
     }
 
@@ -305,11 +306,12 @@ impl Base {
     /// Refuses with 406 and the command that raises the cluster version.
     pub fn require_version(&self, version: Version, feature: &str) -> Result<(), Refusal> {
         let current = self.cluster_version();
-        match current >= version {
-            true => Ok(()),
-            false => Err(Refusal::precondition(format!(
+        if current >= version {
+            Ok(())
+        } else {
+            Err(Refusal::precondition(format!(
                 "{feature} needs cluster version {version}, and the cluster is at version {current}. Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
-            ))),
+            )))
         }
     }
 

@@ -323,9 +323,10 @@ impl Link for Outbox {
     #[inline]
     fn room(&self) -> usize {
         let free = self.bytes_max().saturating_sub(self.queued_bytes());
-        match self.has_turns.load(Ordering::Acquire) {
-            true => free.min(self.turn_bytes.load(Ordering::Acquire)),
-            false => free,
+        if self.has_turns.load(Ordering::Acquire) {
+            free.min(self.turn_bytes.load(Ordering::Acquire))
+        } else {
+            free
         }
     }
 

@@ -61,9 +61,10 @@ impl Sampler {
         monitor: &ResourceMonitor,
         incoming: &IncomingBodies,
     ) -> Duration {
-        let release_interval = match base.bodies().memory_tight() {
-            true => RELEASE_TIGHT_INTERVAL,
-            false => RELEASE_INTERVAL,
+        let release_interval = if base.bodies().memory_tight() {
+            RELEASE_TIGHT_INTERVAL
+        } else {
+            RELEASE_INTERVAL
         };
         if self.released.age() >= release_interval {
             allocator::release_all();
@@ -76,9 +77,10 @@ impl Sampler {
         monitor.update_memory_budget(self.used);
         incoming.wake_waiters();
         let is_raised = base.alarms().memory();
-        let interval = match is_raised {
-            true => self.alarm_interval.min(RAISED_INTERVAL_MAX),
-            false => self.alarm_interval,
+        let interval = if is_raised {
+            self.alarm_interval.min(RAISED_INTERVAL_MAX)
+        } else {
+            self.alarm_interval
         };
         // Far above the watermark, the process may be killed before the next regular check.
         let is_urgent = !is_raised && self.used / 5 * 4 > monitor.limits().memory_bytes();
@@ -86,9 +88,10 @@ impl Sampler {
             monitor.check_memory();
             self.checked = Some(leveret_host::now());
         }
-        match self.used > before + GROWTH_BYTES {
-            true => interval.min(GROWING_INTERVAL),
-            false => interval.min(STEADY_INTERVAL),
+        if self.used > before + GROWTH_BYTES {
+            interval.min(GROWING_INTERVAL)
+        } else {
+            interval.min(STEADY_INTERVAL)
         }
     }
 }

@@ -142,9 +142,10 @@ impl IdleWatch {
     /// away or busy, or if that log blocks publishers, that is only the current segment.
     pub(super) fn log_keep_bytes(&self, base: &Base) -> u64 {
         let is_whole = self.storage.are_all_connected();
-        match self.calm_windows > 0 && is_whole || self.is_blocked_by_log(base) {
-            true => base.store().journal().end().offset().into(),
-            false => u64::MAX,
+        if self.calm_windows > 0 && is_whole || self.is_blocked_by_log(base) {
+            base.store().journal().end().offset().into()
+        } else {
+            u64::MAX
         }
     }
 }

@@ -59,9 +59,10 @@ impl Shared {
 
     /// Sleeps between two polls: for `interval`, or longer while the node rests.
     fn await_poll(&self, interval: Duration) {
-        match self.is_resting.load(Ordering::Relaxed) {
-            true => self.wait(&self.rest_ended, REST_INTERVAL),
-            false => self.sleep(interval),
+        if self.is_resting.load(Ordering::Relaxed) {
+            self.wait(&self.rest_ended, REST_INTERVAL)
+        } else {
+            self.sleep(interval)
         }
     }
 

@@ -210,9 +210,10 @@ impl Reclaimer {
             // Publishers are waiting for the space that a round may free.
             interval = interval.min(LOW_DISK_INTERVAL);
         }
-        let due = match elapsed >= self.last_duration * CHEAP_ROUND_FACTOR {
-            true => CHEAP_ROUND_BYTES,
-            false => ROUND_BYTES,
+        let due = if elapsed >= self.last_duration * CHEAP_ROUND_FACTOR {
+            CHEAP_ROUND_BYTES
+        } else {
+            ROUND_BYTES
         };
         let written = bytes - self.last_bytes;
         let is_early = elapsed < interval && !is_owed;
@@ -220,9 +221,10 @@ impl Reclaimer {
             return;
         }
         let is_urgent = is_requested || is_disk_low || self.last_failed;
-        let gain = match is_owed || is_unpinned {
-            true => written.max(sealed_bytes(journal)),
-            false => written,
+        let gain = if is_owed || is_unpinned {
+            written.max(sealed_bytes(journal))
+        } else {
+            written
         };
         if !is_urgent && !self.pays_off(gain, interval) {
             return;
@@ -233,9 +235,10 @@ impl Reclaimer {
         let started = leveret_host::now();
         // A budget of one byte for each byte written keeps up with any traffic, because compaction
         // frees more than twice what it writes, except near the disk limit.
-        let relocate_bytes_max = match is_early {
-            true => written,
-            false => written.max(RELOCATE_BYTES_MAX),
+        let relocate_bytes_max = if is_early {
+            written
+        } else {
+            written.max(RELOCATE_BYTES_MAX)
         };
         let mut log_keep_bytes = self.idle.log_keep_bytes(&self.base);
         if self.moves.awaits_space(self.owed > 0) {

@@ -86,7 +86,7 @@ impl Storage {
     /// # Errors
     /// Returns the I/O error that ended the round. Fails on a cluster member, whose checkpoints
     /// are those of its Raft groups.
-    pub fn checkpoint(&self) -> Result<reclaim::Round, reclaim::ReclaimError> {
+    pub fn checkpoint(&self) -> Result<reclaim::ReclaimReport, reclaim::ReclaimError> {
         self.reclaim(RELOCATE_BYTES_MAX)
     }
 
@@ -118,7 +118,10 @@ impl Storage {
 
     /// Like [`Self::checkpoint`], but relocates at most about `relocate_bytes_max` bytes of
     /// messages.
-    fn reclaim(&self, relocate_bytes_max: u64) -> Result<reclaim::Round, reclaim::ReclaimError> {
+    fn reclaim(
+        &self,
+        relocate_bytes_max: u64,
+    ) -> Result<reclaim::ReclaimReport, reclaim::ReclaimError> {
         if !self.mode.is_standalone() {
             let refused = CheckpointError::Io {
                 action: "write a standalone checkpoint to",

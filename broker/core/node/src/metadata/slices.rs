@@ -14,9 +14,10 @@ impl MetadataLog {
     /// Runs `apply`, which takes the metadata lock, off the worker if the command takes long.
     pub(super) fn off_worker_if_long<R>(&self, command: &Command, apply: impl FnOnce() -> R) -> R {
         let objects = Unfinished::objects_of(command, &self.base.topology());
-        match objects > slice_objects() {
-            true => self.base.topology.run_long_command(apply),
-            false => apply(),
+        if objects > slice_objects() {
+            self.base.topology.run_long_command(apply)
+        } else {
+            apply()
         }
     }
 

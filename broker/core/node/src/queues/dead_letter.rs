@@ -125,7 +125,7 @@ impl DeadLetters {
         let before_wait = |letter: &mut Letter| {
             if let Some(cluster) = groups.cluster() {
                 letter.leader = cluster.groups.own_leader(letter.source.group);
-                let member = cluster.groups.mirrored(letter.source.group);
+                let member = cluster.groups.hosted(letter.source.group);
                 letter.handover_token = member.map(|member| member.group.count_unrouted_letter());
                 letter.is_admitted =
                     !self.in_flight.has_stalled() && cluster.groups.knows_all_leaders();
@@ -164,7 +164,7 @@ impl DeadLetters {
         leveret_host::reached("a replicated dead letter waits for a fanout");
         let is_deleted = self.base.topology().queue_by_id(letter.source.id).is_none();
         let led = groups
-            .mirrored(letter.source.group)
+            .hosted(letter.source.group)
             .filter(|member| letter.leader.is_some() && member.group.leader() == letter.leader);
         if led.is_some() || is_deleted {
             // A deleted source cannot retry it.

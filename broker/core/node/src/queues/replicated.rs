@@ -12,13 +12,13 @@ use leveret_cluster::{GroupId, Notify};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, DeadLetter};
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
-use leveret_replication::session::{Refused, Session};
+use leveret_replication::session::{GroupSession, Refused};
 use leveret_topology::{Command, Outcome, QueueId, QueueInfo, Refusal};
 
 use super::settle_slices;
 use crate::clients::outbox::Outbox;
 use crate::clients::pending_reply::PendingReply;
-use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::HostedGroup;
 use crate::replicas::mode::ClusterParts;
 use crate::{CommitPoint, Queues, Receipt, Submission};
 
@@ -31,13 +31,13 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 pub(crate) struct GroupMember<'a> {
     pub(crate) cluster: &'a ClusterParts,
-    pub(super) member: &'a Mirrored,
+    pub(super) member: &'a HostedGroup,
 }
 
 impl<'a> GroupMember<'a> {
     /// This node's session with the group's leader.
     #[inline]
-    pub(super) fn session(self) -> &'a Arc<Session> {
+    pub(super) fn session(self) -> &'a Arc<GroupSession> {
         &self.member.session
     }
 
@@ -173,7 +173,7 @@ impl Queues {
     #[inline]
     pub(crate) fn replicated_group(&self, id: GroupId) -> Option<GroupMember<'_>> {
         let cluster = self.cluster()?;
-        let member = cluster.groups.mirrored(id)?;
+        let member = cluster.groups.hosted(id)?;
         Some(GroupMember { cluster, member })
     }
 
@@ -208,7 +208,7 @@ impl Queues {
 
     /// This node's session with a replicated group. `None` for a local group.
     #[inline]
-    pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
+    pub fn session(&self, group: GroupId) -> Option<&Arc<GroupSession>> {
         self.cluster()?.groups.session(group)
     }
 

@@ -41,9 +41,10 @@ pub(crate) fn query(
                 machine.query_stream(id, query, now_ms, store, effects)
             });
             queues.run_follow_up(follow_up, now_ms);
-            match query.awaits_commit() {
-                true => DurableAnswer::send(&queues.base, answer, reply),
-                false => reply.complete_query(answer),
+            if query.awaits_commit() {
+                DurableAnswer::send(&queues.base, answer, reply)
+            } else {
+                reply.complete_query(answer)
             }
         }
         None => reply.complete_query(StreamAnswer::NoStream),

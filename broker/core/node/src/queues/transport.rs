@@ -62,8 +62,8 @@ impl ClusterTransport {
     ) {
         let Some(ends) = self.ends() else { return };
         if to.node == ends.groups.id() {
-            if let Some(mirrored) = ends.groups.mirrored(group) {
-                mirrored.group.receive(from, to, msg, ends.base.now_ms());
+            if let Some(hosted) = ends.groups.hosted(group) {
+                hosted.group.receive(from, to, msg, ends.base.now_ms());
             }
             return;
         }
@@ -95,9 +95,9 @@ impl ClusterTransport {
         let Some(ends) = self.ends() else { return };
         if to.node == ends.groups.id() {
             if to == ends.groups.session_id()
-                && let Some(mirrored) = ends.groups.mirrored(group)
+                && let Some(hosted) = ends.groups.hosted(group)
             {
-                mirrored.session.receive(from, reply);
+                hosted.session.receive(from, reply);
             }
             return;
         }
@@ -197,17 +197,17 @@ impl Carrier for ClusterTransport {
 impl GroupHost for ClusterTransport {
     fn propose(&self, group: GroupId, term: u64, payload: Bytes) {
         let Some(ends) = self.ends() else { return };
-        let Some(mirrored) = ends.groups.mirrored(group) else {
+        let Some(hosted) = ends.groups.hosted(group) else {
             return;
         };
-        let (Some(raft), Some(payload)) = (mirrored.raft.get(), Payload::new(payload)) else {
-            return mirrored.group.proposal_ended();
+        let (Some(raft), Some(payload)) = (hosted.raft.get(), Payload::new(payload)) else {
+            return hosted.group.proposal_ended();
         };
-        let state = Arc::clone(&mirrored.group);
+        let state = Arc::clone(&hosted.group);
         if global_term(&raft, raft_term(term)) != term {
             // The proposal predates the recreation of the group (an earlier generation), so it is
             // dropped.
-            return mirrored.group.proposal_ended();
+            return hosted.group.proposal_ended();
         }
         let rounds = Arc::clone(ends.groups.rounds_of(group));
         let proposed_at = leveret_host::now();
@@ -228,8 +228,8 @@ impl GroupHost for ClusterTransport {
                 "Raft refused a proposal; resetting the leader state, after which nodes resend \
                  their unconfirmed publishes. Report a bug if this repeats"
             );
-            mirrored.group.step_down();
-            mirrored.group.proposal_ended();
+            hosted.group.step_down();
+            hosted.group.proposal_ended();
         }
     }
 
@@ -306,8 +306,8 @@ impl GroupHost for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let mirrored = ends.groups.mirrored(group);
-        let has_lease = mirrored.is_some_and(|m| ends.groups.has_leader_lease(m));
+        let hosted = ends.groups.hosted(group);
+        let has_lease = hosted.is_some_and(|m| ends.groups.has_leader_lease(m));
         if !has_lease {
             ends.groups.lease_expired.notify_one();
         }
@@ -318,13 +318,13 @@ impl GroupHost for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let Some(mirrored) = ends.groups.mirrored(group) else {
+        let Some(hosted) = ends.groups.hosted(group) else {
             return false;
         };
-        let Some(raft) = mirrored.raft.get().filter(|raft| has_other_voters(raft)) else {
+        let Some(raft) = hosted.raft.get().filter(|raft| has_other_voters(raft)) else {
             return false;
         };
-        let (state, base) = (Arc::clone(&mirrored.group), Arc::clone(&ends.base));
+        let (state, base) = (Arc::clone(&hosted.group), Arc::clone(&ends.base));
         let term = raft_term(leader.term);
         leveret_host::spawn_on(ends.rpc.runtime(), async move {
             while !raft.confirm_leadership(term).await {
@@ -381,10 +381,10 @@ impl GroupHost for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let Some(mirrored) = ends.groups.mirrored(group) else {
+        let Some(hosted) = ends.groups.hosted(group) else {
             return false;
         };
-        let state = Arc::clone(&mirrored.group);
+        let state = Arc::clone(&hosted.group);
         leveret_host::spawn_on(ends.rpc.runtime(), async move { state.pump() });
         true
     }

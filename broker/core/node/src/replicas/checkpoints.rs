@@ -21,9 +21,10 @@ const LARGE_GROUP_OBJECTS: usize = 256;
 /// The number of groups to checkpoint concurrently. Each large checkpoint keeps a thread busy, so
 /// large ones leave half of the cores to the workers that serve clients.
 fn concurrency(objects: usize, groups: usize, cores: usize) -> usize {
-    match objects >= groups * LARGE_GROUP_OBJECTS {
-        true => (cores / 2).clamp(1, CONCURRENT_CHECKPOINTS),
-        false => CONCURRENT_CHECKPOINTS,
+    if objects >= groups * LARGE_GROUP_OBJECTS {
+        (cores / 2).clamp(1, CONCURRENT_CHECKPOINTS)
+    } else {
+        CONCURRENT_CHECKPOINTS
     }
 }
 
@@ -71,8 +72,8 @@ impl Checkpoints {
         // Collect the live segments before and after the checkpoints: the checkpointed state lies
         // between the two.
         let mut before = BTreeMap::new();
-        for mirrored in self.groups.all_groups() {
-            mirrored.group.live(&mut before);
+        for hosted in self.groups.all_groups() {
+            hosted.group.live(&mut before);
         }
         let mut needed = leveret_storage::Location::NONE;
         let rafts = self.groups.all_groups().filter_map(|m| m.raft.get());
@@ -85,10 +86,11 @@ impl Checkpoints {
         });
         let objects = self.base.topology().object_count();
         let journal = self.base.store().journal();
-        let limit = match self.base.alarms().disk() || journal.is_starved() {
+        let limit = if self.base.alarms().disk() || journal.is_starved() {
             // Publishers are waiting for the space that the round may free.
-            true => CONCURRENT_CHECKPOINTS,
-            false => concurrency(objects, rafts.len(), leveret_host::machine::cores()),
+            CONCURRENT_CHECKPOINTS
+        } else {
+            concurrency(objects, rafts.len(), leveret_host::machine::cores())
         };
         let Some(covered) = self
             .rpc
@@ -113,8 +115,8 @@ impl Checkpoints {
             .finish_round()
             .map_err(|e| CheckpointError::Store(e.into()))?;
         let mut live = BTreeMap::new();
-        for mirrored in self.groups.all_groups() {
-            mirrored.group.live(&mut live);
+        for hosted in self.groups.all_groups() {
+            hosted.group.live(&mut live);
         }
         // A placed replica may have started during this round. Listing the replicas on both sides
         // of the check below misses none that has a checkpoint.
@@ -163,10 +165,10 @@ impl Checkpoints {
     /// Checks that no replica has a live message in a segment that was removed. It reads all
     /// replicas again, so only the simulation does that.
     fn assert_unreferenced(&self, segment: u32) {
-        for mirrored in self.groups.all_groups() {
+        for hosted in self.groups.all_groups() {
             let mut live = BTreeMap::new();
-            mirrored.group.live(&mut live);
-            let group = mirrored.group.id();
+            hosted.group.live(&mut live);
+            let group = hosted.group.id();
             leveret_host::invariant!(
                 !live.contains_key(&segment),
                 "group {group} has live messages in the removed segment {segment}"

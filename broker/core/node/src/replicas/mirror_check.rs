@@ -108,9 +108,10 @@ impl GroupCheck {
                 return Verdict::Different;
             }
         }
-        match at.len() == 1 && self.seen().count() == self.members.len() {
-            true => Verdict::Equal,
-            false => Verdict::Unknown,
+        if at.len() == 1 && self.seen().count() == self.members.len() {
+            Verdict::Equal
+        } else {
+            Verdict::Unknown
         }
     }
 }
@@ -153,8 +154,8 @@ impl MirrorCheck {
     }
 
     fn recorded_digest(&self, group: GroupId, id: CheckId) -> Option<ReplicaDigest> {
-        match self.groups.mirrored(group) {
-            Some(mirrored) => mirrored.group.digest_at(id),
+        match self.groups.hosted(group) {
+            Some(hosted) => hosted.group.digest_at(id),
             None if group == METADATA_GROUP => self.checks.metadata.lock().get(id).cloned(),
             None => None,
         }
@@ -169,7 +170,7 @@ impl MirrorCheck {
         if group != METADATA_GROUP {
             return self
                 .groups
-                .mirrored(group)?
+                .hosted(group)?
                 .group
                 .propose_check(id, self.base.now_ms());
         }
@@ -232,17 +233,18 @@ impl MirrorCheck {
 
     /// The nodes in a group's membership, as this node knows it.
     fn members_of(&self, group: GroupId) -> BTreeSet<u64> {
-        let raft = match self.groups.mirrored(group) {
-            Some(mirrored) => mirrored.raft.get(),
+        let raft = match self.groups.hosted(group) {
+            Some(hosted) => hosted.raft.get(),
             None => self.groups.metadata_raft().cloned(),
         };
         let logged = raft.map_or_else(BTreeSet::new, |raft| {
             let membership = raft.membership();
             membership.nodes().map(|(id, ())| node_of(*id)).collect()
         });
-        match logged.is_empty() && is_placed(group) {
-            true => self.base.topology().holders_of(group),
-            false => logged,
+        if logged.is_empty() && is_placed(group) {
+            self.base.topology().holders_of(group)
+        } else {
+            logged
         }
     }
 

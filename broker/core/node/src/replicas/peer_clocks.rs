@@ -199,9 +199,10 @@ impl PeerClocks {
 
     /// How far this node's clock is ahead of that of a session's process; `None` if unknown.
     pub(crate) fn ahead_ms(&self, of: SessionId) -> Option<i64> {
-        match of == self.groups.session_id() {
-            true => Some(0),
-            false => self.clocks.ahead_ms(of),
+        if of == self.groups.session_id() {
+            Some(0)
+        } else {
+            self.clocks.ahead_ms(of)
         }
     }
 

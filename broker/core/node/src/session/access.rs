@@ -92,9 +92,10 @@ impl ClientSession {
             return Ok(());
         }
         self.await_metadata()?;
-        match self.external.is_none() && used.version == self.base.topology.version() {
-            true => Ok(()),
-            false => self.check_routing_keys(pairs(&used.encoded)),
+        if self.external.is_none() && used.version == self.base.topology.version() {
+            Ok(())
+        } else {
+            self.check_routing_keys(pairs(&used.encoded))
         }
     }
 

@@ -87,9 +87,10 @@ impl CallTap {
     /// Observes a publish to a direct reply-to address.
     #[cold]
     pub(super) fn replied_directly(&mut self, message: &NewMessage<'_>, is_taken: bool) {
-        let destination = match is_taken {
-            true => Destination::Unknown("amq.rabbitmq.reply-to"),
-            false => Destination::Nowhere,
+        let destination = if is_taken {
+            Destination::Unknown("amq.rabbitmq.reply-to")
+        } else {
+            Destination::Nowhere
         };
         self.observe_publish(message, destination, false);
     }

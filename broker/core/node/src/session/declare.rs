@@ -116,9 +116,10 @@ impl ClientSession {
         &mut self,
         declare: &DeclareExchange,
     ) -> Result<Option<Location>, Fault> {
-        let (is_new, as_existing) = match self.has_proposed() {
-            true => (true, None),
-            false => self.authorized(|client| {
+        let (is_new, as_existing) = if self.has_proposed() {
+            (true, None)
+        } else {
+            self.authorized(|client| {
                 let (topology, variables) = (client.base.topology(), client.variables());
                 let as_existing = client.as_existing_exchange(&topology, declare);
                 let checked = as_existing.as_ref().unwrap_or(declare);
@@ -127,7 +128,7 @@ impl ClientSession {
                 // The declare keeps an exchange that is about to be deleted.
                 let is_new = found.is_none_or(|it| topology.is_ending_exchange(it));
                 Ok((is_new, as_existing))
-            })?,
+            })?
         };
         if is_new && !self.has_proposed() {
             self.check_exchange_share()?;

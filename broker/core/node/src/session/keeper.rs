@@ -91,9 +91,10 @@ impl Sessions {
             {
                 changed.await;
             } else if !may_act || keeper.is_idle() {
-                let wait_ms = match may_act {
-                    true => keeper.next_scan_ms.saturating_sub(self.base.now_ms()),
-                    false => SCAN_INTERVAL_MS / 20,
+                let wait_ms = if may_act {
+                    keeper.next_scan_ms.saturating_sub(self.base.now_ms())
+                } else {
+                    SCAN_INTERVAL_MS / 20
                 };
                 let _ = tokio::time::timeout(Duration::from_millis(wait_ms), changed).await;
             }
@@ -131,9 +132,10 @@ impl Keeper {
             }
         }
         for (will, commits) in std::mem::take(&mut self.wills) {
-            match commits.iter().all(|at| self.parts.queues.has_reached(*at)) {
-                true => self.propose(&will.0, &will.1, SessionChange::WillPublished(will.2)),
-                false => drop(self.wills.insert(will, commits)),
+            if commits.iter().all(|at| self.parts.queues.has_reached(*at)) {
+                self.propose(&will.0, &will.1, SessionChange::WillPublished(will.2))
+            } else {
+                drop(self.wills.insert(will, commits))
             }
         }
     }
@@ -158,9 +160,12 @@ impl Keeper {
         }
         let (mut changes, mut wait_ms) = (Vec::new(), SCAN_INTERVAL_MS);
         let topology = base.topology();
-        let is_lost = |owner| match peers.is_local(owner) {
-            true => base.connections().get(owner).is_none() && !self.parts.releases.contains(owner),
-            false => leads && topology.has_lost_node(owner),
+        let is_lost = |owner| {
+            if peers.is_local(owner) {
+                base.connections().get(owner).is_none() && !self.parts.releases.contains(owner)
+            } else {
+                leads && topology.has_lost_node(owner)
+            }
         };
         for vhost in topology
             .vhosts_with_stored_state()

@@ -39,11 +39,12 @@ impl ClientSession {
             let actor = client.actor(&[]);
             let exchange = Resource::exchange(vhost, name);
             topology.check_permission(&actor, exchange, Permission::Write)?;
-            match topology.expect_exchange(vhost, name)?.internal {
-                true => Err(Refusal::access(format!(
+            if topology.expect_exchange(vhost, name)?.internal {
+                Err(Refusal::access(format!(
                     "cannot publish to internal {exchange}"
-                ))),
-                false => Ok(()),
+                )))
+            } else {
+                Ok(())
             }
         })
     }

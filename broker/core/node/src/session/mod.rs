@@ -87,7 +87,7 @@ use leveret_trace::Tap;
 
 use crate::clients::outbox::{Event, Outbox};
 use crate::clients::pending_reply::Asked;
-use crate::session::publisher::{Batch, Confirms, Pacing};
+use crate::session::publisher::{Confirms, Pacing, ReadBatch};
 use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
 pub use crate::base::random::name as random_name;
@@ -138,7 +138,7 @@ pub struct ClientSession {
     /// The authenticated client.
     principal: Principal,
     /// Publishes and settlements that were parsed but not yet submitted.
-    batch: Batch,
+    batch: ReadBatch,
     /// Submitted publishes that are not yet durable or committed.
     confirms: Confirms,
     /// Recent routing results.
@@ -302,7 +302,7 @@ impl ClientSession {
             outbox,
             id,
             principal,
-            batch: Batch::default(),
+            batch: ReadBatch::default(),
             confirms,
             routes: RouteCache::default(),
             asked: Asked::default(),

@@ -177,9 +177,12 @@ impl ClientSession {
             self.id,
             !claim.is_clean && self.any_stored_session().is_none(),
         );
-        let note = |queue| match may_import && self.known_queue(queue).is_some() {
-            true => Claim::IMPORTED.to_owned(),
-            false => String::new(),
+        let note = |queue| {
+            if may_import && self.known_queue(queue).is_some() {
+                Claim::IMPORTED.to_owned()
+            } else {
+                String::new()
+            }
         };
         let queues = claim
             .queues
@@ -211,9 +214,10 @@ impl ClientSession {
                     HANDOVER_TIMEOUT_MS
                 };
         }
-        match has_lost_race {
-            true => Err(self.retry_soon()),
-            false => result,
+        if has_lost_race {
+            Err(self.retry_soon())
+        } else {
+            result
         }
     }
 
@@ -275,18 +279,20 @@ impl ClientSession {
             claimed.is_previous_open = is_open;
         }
         let id = self.stored_id();
-        match is_open || self.read_stored(|it| it.has_due_will(&id)) {
-            true => Err(self.retry_soon()),
-            false => Ok(()),
+        if is_open || self.read_stored(|it| it.has_due_will(&id)) {
+            Err(self.retry_soon())
+        } else {
+            Ok(())
         }
     }
 
     /// Waits until this node knows that a queue is deleted, and so whether a claim was the cause.
     /// The queue's leader may have cancelled a consumer before. Gives up 5 s after `since_ms`.
     pub fn await_deletion(&mut self, queue: &str, since_ms: u64) -> Result<(), Fault> {
-        match self.now_ms < since_ms + HANDOVER_TIMEOUT_MS && self.known_queue(queue).is_some() {
-            true => Err(self.retry_soon()),
-            false => Ok(()),
+        if self.now_ms < since_ms + HANDOVER_TIMEOUT_MS && self.known_queue(queue).is_some() {
+            Err(self.retry_soon())
+        } else {
+            Ok(())
         }
     }
 

@@ -36,9 +36,10 @@ impl MetadataView<'_> {
             self.topology
                 .check_permission(self.actor, resource, permission)
         };
-        match self.checks_lookups {
-            true => check(Permission::Read).or_else(|_| check(Permission::Write)),
-            false => Ok(()),
+        if self.checks_lookups {
+            check(Permission::Read).or_else(|_| check(Permission::Write))
+        } else {
+            Ok(())
         }
     }
 

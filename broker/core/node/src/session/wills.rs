@@ -232,9 +232,10 @@ fn start(parts: &Arc<Sessions>, id: WillId, stored: Arc<Will>) -> Arc<OnceLock<V
         let Some(result) = result.upgrade() else {
             return;
         };
-        match is_allowed {
-            true => retain(&parts, &author, &id, &will).await,
-            false => log_dropped(&author.user, &id),
+        if is_allowed {
+            retain(&parts, &author, &id, &will).await
+        } else {
+            log_dropped(&author.user, &id)
         }
         result.get_or_init(|| is_allowed.then(|| Arc::new(will)));
     });

@@ -130,9 +130,10 @@ impl ClientSession {
             withheld.awaited.push((group, reply));
         }
         leveret_host::reached("a delivery waits for the delivery lease");
-        match withheld.uncharged_bytes < UNCHARGED_BYTES_MAX {
-            true => withheld.uncharged_bytes += Outbox::weight(delivery),
-            false => self.outbox.take_credit(Outbox::weight(delivery)),
+        if withheld.uncharged_bytes < UNCHARGED_BYTES_MAX {
+            withheld.uncharged_bytes += Outbox::weight(delivery)
+        } else {
+            self.outbox.take_credit(Outbox::weight(delivery))
         }
         withheld.deliveries.push(Delivery {
             message: delivery.message.clone(),

@@ -72,7 +72,7 @@ pub trait GroupHost: Send + Sync {
     fn holds_proposal(&self, group: GroupId, flow: Flow) -> bool;
     /// Called after the group has discarded its leader state, with the group's lock held.
     fn stepped_down(&self, group: GroupId);
-    /// Calls [`Session::pause_publishers`](crate::session::Session::pause_publishers) on `node`. The
+    /// Calls [`GroupSession::pause_publishers`](crate::session::GroupSession::pause_publishers) on `node`. The
     /// call may be lost.
     fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8);
     /// Called before this node applies a committed entry, for message tracing.

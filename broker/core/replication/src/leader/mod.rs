@@ -309,11 +309,13 @@ impl ReplicatedGroup {
                 let action = leading.take_batch(&self.gauge);
                 self.actions.lock().push_back(action);
             }
-            let mut next = match leading.machine.is_armed() {
-                true => leading.until_ms,
+            let mut next = if leading.machine.is_armed() {
+                leading.until_ms
+            } else if leading.is_backlogged() {
                 // Applying an entry sets the timer again.
-                false if leading.is_backlogged() => u64::MAX,
-                false => leading.machine.next_timer_ms().unwrap_or(u64::MAX),
+                u64::MAX
+            } else {
+                leading.machine.next_timer_ms().unwrap_or(u64::MAX)
             };
             if !leading.deferred.is_empty() {
                 next = next.min(leading.until_ms);
@@ -322,9 +324,10 @@ impl ReplicatedGroup {
             if now_ms == 0 && leading.pools.is_refilled() {
                 next = 0;
             }
-            let due_ms = match leading.batch.is_empty() || leading.is_held {
-                true => u64::MAX,
-                false => leading.due_ms,
+            let due_ms = if leading.batch.is_empty() || leading.is_held {
+                u64::MAX
+            } else {
+                leading.due_ms
             };
             next = next.min(leading.window.timer_ms(leading.proposals, due_ms, now_ms));
             if self.next_timer_ms.swap(next, Ordering::Relaxed) > next {

@@ -62,7 +62,7 @@ pub struct TransactionWork {
 
 /// One era's view of the outbox.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct TransactionOutbox {
     /// The applied items that are not forwarded yet, by the numbers of their positions.
     items: BTreeMap<u64, PendingItem>,
     bytes: usize,
@@ -77,7 +77,7 @@ pub(super) struct Outbox {
     orphans: BTreeSet<(QueueId, TransactionId)>,
 }
 
-impl Outbox {
+impl TransactionOutbox {
     /// The size that the outbox would have with a further item.
     pub fn bytes_with(&self, item: &OutboxItem) -> usize {
         self.bytes + weight(item)

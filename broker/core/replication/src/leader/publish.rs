@@ -6,7 +6,7 @@ use rustc_hash::FxHashMap;
 
 use super::actions::Action;
 use super::refusals::ByBatch;
-use super::state::{Batch, LeaderState};
+use super::state::{LeaderState, ReceivedBatch};
 use super::{BATCH_BYTES_MAX, LeaderEpoch, ReplicatedGroup};
 use crate::protocol::{
     BatchContent, FromLeader, RefusedPublishes, SessionId, SettleMode, Settlement, TransactionStep,
@@ -52,10 +52,10 @@ impl ReplicatedGroup {
         &self,
         leading: &mut LeaderState,
         session: SessionId,
-        batch: Batch,
+        batch: ReceivedBatch,
         now_ms: u64,
     ) {
-        let Batch {
+        let ReceivedBatch {
             number,
             is_duplicate,
             settles,

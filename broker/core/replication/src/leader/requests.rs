@@ -4,7 +4,7 @@ use leveret_queue::{DeadReason, QueueId, Replica, Seq, StreamQuery};
 
 use super::ReplicatedGroup;
 use super::actions::Action;
-use super::state::{AfterCommit, Batch, LeaderState, PeerSession};
+use super::state::{AfterCommit, LeaderState, PeerSession, ReceivedBatch};
 use super::transactions::Inquiry;
 use crate::protocol::{ConsumerKey, FromLeader, Item, SessionId, ToLeader};
 
@@ -70,7 +70,7 @@ impl ReplicatedGroup {
                 content,
             } => {
                 let is_duplicate = number <= replica.last_number(session);
-                let batch = Batch {
+                let batch = ReceivedBatch {
                     number,
                     is_duplicate,
                     settles,
@@ -353,10 +353,11 @@ impl ReplicatedGroup {
             item,
             remaining: got.remaining,
         };
-        match is_known {
-            true => self.send(leading, session, reply),
+        if is_known {
+            self.send(leading, session, reply);
+        } else {
             // Wait for the commit, or the next leader would not mark the message as redelivered.
-            false => self.when_committed(leading, session, AfterCommit::Send(reply), now_ms),
+            self.when_committed(leading, session, AfterCommit::Send(reply), now_ms);
         }
     }
 

@@ -68,7 +68,7 @@ pub(super) struct PeerSession {
 }
 
 /// A batch received from a session.
-pub(super) struct Batch {
+pub(super) struct ReceivedBatch {
     pub(super) number: u64,
     /// The replica has already applied this batch.
     pub(super) is_duplicate: bool,

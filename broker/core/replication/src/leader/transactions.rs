@@ -13,7 +13,7 @@ use leveret_queue::transaction::{
 use leveret_queue::{EntryBuilder, QueueId, Replica, Settle};
 
 use super::ReplicatedGroup;
-use super::outbox::Outbox;
+use super::outbox::TransactionOutbox;
 use super::state::LeaderState;
 use crate::protocol::{FromLeader, SessionId, Settlement, StepAction, TransactionStep};
 
@@ -55,7 +55,7 @@ pub(super) struct LeaderTransactions {
     unapplied: BTreeMap<SessionId, u64>,
     /// The requests whose batches are not applied yet.
     inquiries: Vec<Inquiry>,
-    pub outbox: Outbox,
+    pub outbox: TransactionOutbox,
 }
 
 impl LeaderTransactions {
@@ -76,7 +76,7 @@ impl LeaderTransactions {
             planned_min: metadata,
             unapplied: BTreeMap::new(),
             inquiries: Vec::new(),
-            outbox: Outbox::default(),
+            outbox: TransactionOutbox::default(),
         }
     }
 

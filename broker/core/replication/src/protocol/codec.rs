@@ -286,9 +286,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn end<T>(self, value: T) -> Result<T, Malformed> {
-        match self.is_empty() {
-            true => Ok(value),
-            false => Err(Malformed(self.offset())),
+        if self.is_empty() {
+            Ok(value)
+        } else {
+            Err(Malformed(self.offset()))
         }
     }
 }

@@ -233,16 +233,18 @@ impl Reader {
 
 impl Shared {
     fn result_bytes(&self) -> usize {
-        match self.is_tight.load(Ordering::Relaxed) {
-            true => TIGHT_RESULT_BYTES,
-            false => RESULT_BYTES,
+        if self.is_tight.load(Ordering::Relaxed) {
+            TIGHT_RESULT_BYTES
+        } else {
+            RESULT_BYTES
         }
     }
 
     fn journal_of(&self, location: Location) -> &Journal {
-        match location.is_journaled() {
-            true => &self.journal,
-            false => &self.pager,
+        if location.is_journaled() {
+            &self.journal
+        } else {
+            &self.pager
         }
     }
 

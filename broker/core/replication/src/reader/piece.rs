@@ -174,9 +174,10 @@ impl Piece {
             return Err(StoreError::deferred());
         }
         // The journal reads in chunks of 4 KiB or more, which may extend past the last record.
-        match piece.buffer_bytes * 2 < read_bytes || piece.buffer_bytes < 4 * SHARED_BYTES_MAX {
-            true => compact(&mut piece.messages),
-            false => piece.buffer_bytes = piece.buffer_bytes.max(read_bytes),
+        if piece.buffer_bytes * 2 < read_bytes || piece.buffer_bytes < 4 * SHARED_BYTES_MAX {
+            compact(&mut piece.messages)
+        } else {
+            piece.buffer_bytes = piece.buffer_bytes.max(read_bytes)
         }
         for stored in &mut piece.messages {
             crate::protocol::share_read(&mut stored.message);

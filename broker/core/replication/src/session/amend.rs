@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use leveret_queue::ConsumerSlot;
 
-use super::Session;
-use super::state::Batch;
+use super::GroupSession;
+use super::state::UncommittedBatch;
 use crate::protocol::{Annotations, BatchContent, ConsumerEvent, ToLeader};
 
-impl Session {
+impl GroupSession {
     /// Sends the annotations of an unacked delivery, ahead of its settlement.
     pub fn annotate(&self, slot: ConsumerSlot, number: u64, encoded: &[u8]) {
         self.with_holder(slot.key(), |session, mut inner| {
@@ -20,7 +20,7 @@ impl Session {
                     seq: held.seq,
                     encoded: Bytes::copy_from_slice(encoded),
                 }));
-                inner.push_batch(Batch::unobserved(Vec::new(), content), false);
+                inner.push_batch(UncommittedBatch::unobserved(Vec::new(), content), false);
             }
             session.pump(inner);
         });

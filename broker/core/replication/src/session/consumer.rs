@@ -88,9 +88,10 @@ pub(super) struct Consumer {
 impl Consumer {
     /// The cause of this consumer's acks.
     pub(super) fn ack_cause(&self) -> SettleCause {
-        match self.spec.link.is_mover() {
-            true => SettleCause::Moved,
-            false => SettleCause::Plain,
+        if self.spec.link.is_mover() {
+            SettleCause::Moved
+        } else {
+            SettleCause::Plain
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use leveret_cluster::Notify;
 use leveret_queue::Settle;
 
-use super::state::{Batch, SessionState, same_target};
+use super::state::{SessionState, UncommittedBatch, same_target};
 use crate::protocol::{BatchContent, Settlement, ToLeader};
 
 /// An entry of this size holds a large message.
@@ -29,7 +29,7 @@ impl SessionState {
     /// of that connection.
     pub(super) fn send_early(&mut self, acks: &[Settlement], connection: &Arc<dyn Notify>) {
         self.close_batch();
-        let may_pass = |batch: &Batch| {
+        let may_pass = |batch: &UncommittedBatch| {
             let is_other = |submitter| !same_target(submitter, connection);
             !batch.notify.is_empty() && batch.notify.iter().all(is_other)
                 || batch.content == BatchContent::Empty

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use leveret_queue::QueueId;
 
-use super::Session;
+use super::GroupSession;
 
 /// The size from which an entry counts as bulk publishing.
 pub const BULK_BYTES: usize = 16 << 10;
@@ -80,19 +80,18 @@ impl CommitTimer {
         };
         self.base = Some(base.max(DELAY_TARGET / 16));
         let target = 2 * base + DELAY_TARGET;
-        let next = match latency > target {
-            true => {
-                let factor = target.div_duration_f64(latency).clamp(0.5, 0.875);
-                (window as f64 * factor) as usize
-            }
+        let next = if latency > target {
+            let factor = target.div_duration_f64(latency).clamp(0.5, 0.875);
+            (window as f64 * factor) as usize
+        } else {
             // The limit leaves room for a publisher that alternates between groups.
-            false => (window + window / 4).min(window.max(in_flight.saturating_mul(16))),
+            (window + window / 4).min(window.max(in_flight.saturating_mul(16)))
         };
         next.clamp(WINDOW_MIN, WINDOW_MAX)
     }
 }
 
-impl Session {
+impl GroupSession {
     /// The uncommitted bytes that one connection should have in this group.
     #[inline]
     pub fn window(&self) -> usize {

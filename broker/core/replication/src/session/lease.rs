@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::Session;
+use super::GroupSession;
 use super::state::SessionState;
 use crate::protocol::ToLeader;
 use crate::{QueueReply, Reply};
@@ -72,8 +72,8 @@ impl Verification {
     }
 }
 
-impl Session {
-    /// Whether [`Session::unacked_seq`] is right about which messages the consumers hold.
+impl GroupSession {
+    /// Whether [`GroupSession::unacked_seq`] is right about which messages the consumers hold.
     #[inline]
     pub fn has_lease(&self, now_ms: u64) -> bool {
         !self.has_lease_expired(now_ms) && self.validity.is_verified()
@@ -127,7 +127,7 @@ impl Session {
     }
 
     /// Limits the suspended lease to that of `source`, before its consumers move to this session.
-    pub(super) fn inherit_lease(&self, inner: &SessionState, source: &Session) {
+    pub(super) fn inherit_lease(&self, inner: &SessionState, source: &GroupSession) {
         debug_assert!(
             !self.validity.is_verified() && !source.validity.is_verified(),
             "consumers move from group {} to {} while a delivery lease is not suspended",
@@ -135,9 +135,10 @@ impl Session {
             self.group
         );
         let until_ms = source.validity.until_ms.load(Ordering::Acquire);
-        match inner.has_consumers() {
-            true => _ = self.validity.until_ms.fetch_min(until_ms, Ordering::AcqRel),
-            false => self.validity.until_ms.store(until_ms, Ordering::Release),
+        if inner.has_consumers() {
+            self.validity.until_ms.fetch_min(until_ms, Ordering::AcqRel);
+        } else {
+            self.validity.until_ms.store(until_ms, Ordering::Release);
         }
     }
 

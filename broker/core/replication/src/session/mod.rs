@@ -1,9 +1,9 @@
 //! The client side of a queue group: one *session* per node and group.
 //!
-//! All connections of a node use a group's queues through its [`Session`], whether the leader is
+//! All connections of a node use a group's queues through its [`GroupSession`], whether the leader is
 //! local or remote. A session is identified by its node id and boot number, so it lasts as long as
 //! the process. It knows nothing of Raft. Connections call `submit`, `attach`, `purge` and the
-//! like; the node passes on the leader's messages, and calls [`Session::set_leader`].
+//! like; the node passes on the leader's messages, and calls [`GroupSession::set_leader`].
 //!
 //! Publishes and settles travel in numbered *batches*, which the session keeps until the leader
 //! reports them committed. Several connections can share one. When the leader changes, the session *reattaches*: it reports its
@@ -72,11 +72,11 @@ pub type Refused = Arc<Mutex<Vec<u32>>>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
     Node,
-    /// See [`Session::submit_for_client`].
+    /// See [`GroupSession::submit_for_client`].
     Client {
         is_awaited: bool,
     },
-    /// See [`Session::submit_transaction`].
+    /// See [`GroupSession::submit_transaction`].
     Transaction,
 }
 
@@ -93,7 +93,7 @@ pub struct Leader {
 }
 
 /// A node's session with the leader of one queue group, shared by all of the node's connections.
-pub struct Session {
+pub struct GroupSession {
     id: SessionId,
     group: GroupId,
     inner: Mutex<SessionState>,
@@ -106,9 +106,9 @@ pub struct Session {
     transport: Arc<dyn Transport>,
 }
 
-impl std::fmt::Debug for Session {
+impl std::fmt::Debug for GroupSession {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Session(group {})", self.group)
+        write!(f, "GroupSession(group {})", self.group)
     }
 }
 
@@ -118,10 +118,10 @@ fn encode(entry: Option<EntryBuilder>) -> Option<bytes::Bytes> {
     Some(entry.finish(None).to_bytes())
 }
 
-impl Session {
+impl GroupSession {
     /// Creates a session that has no leader yet.
     pub fn new(id: SessionId, group: GroupId, transport: Arc<dyn Transport>) -> Self {
-        Session {
+        GroupSession {
             id,
             group,
             inner: Mutex::default(),
@@ -174,9 +174,10 @@ impl Session {
         let mut sent = 0_u32;
         while let Some((leader, msg, may_delay)) = inner.send_queue.pop_front() {
             drop(inner);
-            match may_delay {
-                true => self.transport.send_later(leader, self.group, self.id, msg),
-                false => self.transport.send(leader, self.group, self.id, msg),
+            if may_delay {
+                self.transport.send_later(leader, self.group, self.id, msg)
+            } else {
+                self.transport.send(leader, self.group, self.id, msg)
             }
             sent += 1;
             inner = self.inner.lock();
@@ -199,7 +200,7 @@ impl Session {
 
     /// Submits publishes and settles as one batch. Returns its number, or 0 if it is empty.
     ///
-    /// The batch is committed once [`Session::committed`] reaches that number. `refused` then holds
+    /// The batch is committed once [`GroupSession::committed`] reaches that number. `refused` then holds
     /// the publishes that a queue refused, and `notify` is notified.
     pub fn submit(
         &self,
@@ -239,7 +240,7 @@ impl Session {
         })
     }
 
-    /// Like [`Session::submit`], on behalf of a client.
+    /// Like [`GroupSession::submit`], on behalf of a client.
     ///
     /// `is_awaited` means that the client waits for confirms: of all messages in `entry`, or of
     /// messages that it sent together with these settles. Otherwise a batch of only acks may be
@@ -435,7 +436,7 @@ impl Session {
         });
     }
 
-    /// Stops deliveries to a consumer whose channel is closing. [`Session::release`] follows.
+    /// Stops deliveries to a consumer whose channel is closing. [`GroupSession::release`] follows.
     pub fn stop_deliveries(&self, slot: ConsumerSlot) {
         self.with_holder(slot.key(), |session, mut inner| {
             let key = slot.key();
@@ -450,7 +451,7 @@ impl Session {
     }
 
     /// Says that a consumer's deliveries from number `first` on never reached its client.
-    /// [`Session::release`] must follow, and sends this to the leader.
+    /// [`GroupSession::release`] must follow, and sends this to the leader.
     pub fn mark_unsent(&self, slot: ConsumerSlot, first: u64) {
         self.with_holder(slot.key(), |_, mut inner| {
             let key = slot.key();

@@ -14,8 +14,8 @@ use leveret_cluster::Notify;
 use leveret_queue::{EntryBuilder, Settle};
 use smallvec::SmallVec;
 
-use super::state::{Batch, SessionState};
-use super::{BULK_BYTES, Session, encode};
+use super::state::{SessionState, UncommittedBatch};
+use super::{BULK_BYTES, GroupSession, encode};
 use crate::protocol::{BatchContent, SettleMode};
 
 /// The size of the publishes, and the number of the settles, at which a batch takes no more.
@@ -40,7 +40,7 @@ pub(super) fn extend<T>(list: &mut SmallVec<T, 1>, items: impl IntoIterator<Item
 /// A batch that is not sent yet.
 pub(super) struct OpenBatch {
     /// The batch without its publishes.
-    batch: Batch,
+    batch: UncommittedBatch,
     entry: Option<EntryBuilder>,
     /// All submissions are acks that may be delayed.
     may_delay: bool,
@@ -54,13 +54,13 @@ impl OpenBatch {
     }
 
     /// Whether a submission can join. Publishes that a client waits for are kept apart from others,
-    /// because [`Session::clients_disconnected`] treats them differently.
-    fn takes(&self, batch: &Batch, entry: Option<&EntryBuilder>) -> bool {
+    /// because [`GroupSession::clients_disconnected`] treats them differently.
+    fn takes(&self, batch: &UncommittedBatch, entry: Option<&EntryBuilder>) -> bool {
         let is_alike = self.batch.is_awaited == batch.is_awaited;
         self.has_room() && (is_alike || entry.is_none() || self.entry.is_none())
     }
 
-    pub fn join(&mut self, batch: Batch, entry: Option<EntryBuilder>, may_delay: bool) {
+    pub fn join(&mut self, batch: UncommittedBatch, entry: Option<EntryBuilder>, may_delay: bool) {
         self.submissions += 1;
         self.may_delay &= may_delay;
         if batch.mode != self.batch.mode {
@@ -89,7 +89,7 @@ pub(super) struct Concurrency {
     last_publish: (usize, u64),
     /// The batches that are still opened because an earlier one has paid.
     openings: u32,
-    /// A task will call [`Session::end_turn`].
+    /// A task will call [`GroupSession::end_turn`].
     is_end_due: bool,
 }
 
@@ -125,13 +125,13 @@ impl SessionState {
     }
 }
 
-impl Session {
+impl GroupSession {
     /// Adds a client's submission to the open batch, or sends it. `batch` lacks the publishes of
     /// `entry`. Returns the number of the batch that has it.
     pub(super) fn join_or_push(
         &self,
         inner: &mut SessionState,
-        mut batch: Batch,
+        mut batch: UncommittedBatch,
         entry: Option<EntryBuilder>,
         may_delay: bool,
     ) -> u64 {

@@ -7,8 +7,8 @@ use parking_lot::MutexGuard;
 use rustc_hash::FxHashSet;
 
 use super::consumer::State;
-use super::state::{Batch, SessionState};
-use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
+use super::state::{SessionState, UncommittedBatch};
+use super::{CONSUMER_CREDIT_BYTES, GroupSession, Leader};
 use crate::leader::moves::switches_of;
 use crate::protocol::{Claim, ConsumerEvent, ConsumerKey, InitialCredit, ToLeader};
 
@@ -32,7 +32,7 @@ impl SessionState {
     }
 }
 
-impl Session {
+impl GroupSession {
     /// Sets the group's leader, or `None` if it is unknown, and reattaches to a new one. Ignores a
     /// leader older than the last one followed.
     pub fn set_leader(&self, leader: Option<Leader>) {
@@ -197,7 +197,11 @@ impl Session {
             asked,
             claims,
         });
-        let mut resent: Vec<ToLeader> = inner.uncommitted.iter().map(Batch::to_message).collect();
+        let mut resent: Vec<ToLeader> = inner
+            .uncommitted
+            .iter()
+            .map(UncommittedBatch::to_message)
+            .collect();
         resent.append(&mut reports);
         // Resend requests under new ids. The same leader's reply to the first attempt may still
         // arrive. It would be taken for the reply to the second, and a message in the real reply

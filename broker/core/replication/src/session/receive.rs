@@ -11,8 +11,8 @@ use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
 use super::consumer::{Consumer, State, Unacked};
-use super::state::{Batch, SessionState, add_auto_ack, same_target};
-use super::{Leader, Session};
+use super::state::{SessionState, UncommittedBatch, add_auto_ack, same_target};
+use super::{GroupSession, Leader};
 use crate::protocol::{ConsumerKey, FromLeader, Item, RefusedPublishes, ToLeader};
 
 /// Limit on connections for which deliveries are batched at a time. Thousands of stream consumers
@@ -38,7 +38,7 @@ impl SessionState {
     }
 }
 
-impl Session {
+impl GroupSession {
     /// The queue of a consumer.
     pub fn queue_of_consumer(&self, key: ConsumerKey) -> Option<QueueId> {
         Some(self.inner.lock().consumer(key)?.queue)
@@ -68,7 +68,7 @@ impl Session {
             } => {
                 // Ignore a report that skips a batch. The earlier report was lost in a reconnect,
                 // and the reattach brings both again.
-                let is_next = |batch: &Batch| batch.number >= first;
+                let is_next = |batch: &UncommittedBatch| batch.number >= first;
                 if inner.uncommitted.front().is_none_or(is_next) {
                     return self.commit(inner, last, refused);
                 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use leveret_queue::{ConsumerSlot, QueueId};
 
-use super::Session;
+use super::GroupSession;
 use crate::protocol::ToLeader;
 use crate::reply::Reply;
 
-impl Session {
+impl GroupSession {
     /// `basic.get`. The passive consumer `holder` holds the message until it is settled.
     pub fn fetch(&self, queue: QueueId, holder: Option<ConsumerSlot>, reply: &Arc<impl Reply>) {
         self.request(reply, |request| ToLeader::Get {

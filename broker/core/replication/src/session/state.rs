@@ -31,7 +31,7 @@ use crate::protocol::{
 pub(super) type Settles = SmallVec<Settlement, 1>;
 
 /// A batch that is not known to be committed.
-pub(super) struct Batch {
+pub(super) struct UncommittedBatch {
     pub(super) number: u64,
     pub(super) settles: Settles,
     pub(super) mode: SettleMode,
@@ -47,10 +47,13 @@ pub(super) struct Batch {
     pub(super) split: Option<Arc<Split>>,
 }
 
-impl Batch {
+impl UncommittedBatch {
     /// A batch whose outcome is reported to nobody. [`SessionState::push_batch`] numbers it.
-    pub(super) fn unobserved(settles: impl Into<Settles>, content: BatchContent) -> Batch {
-        Batch {
+    pub(super) fn unobserved(
+        settles: impl Into<Settles>,
+        content: BatchContent,
+    ) -> UncommittedBatch {
+        UncommittedBatch {
             number: 0,
             settles: settles.into(),
             mode: SettleMode::Prompt,
@@ -181,7 +184,7 @@ pub(super) struct SessionState {
     pub(super) last: u64,
     /// Number of the last batch with a large message.
     pub(super) last_large: u64,
-    pub(super) uncommitted: VecDeque<Batch>,
+    pub(super) uncommitted: VecDeque<UncommittedBatch>,
     /// The batch after `last`, while further submissions can join it.
     pub(super) open: Option<OpenBatch>,
     pub(super) concurrency: Concurrency,
@@ -456,7 +459,7 @@ impl SessionState {
         settles: Settles,
         has_publishes: bool,
         origin: Origin,
-    ) -> (Batch, bool) {
+    ) -> (UncommittedBatch, bool) {
         let is_unawaited = origin == Origin::Client { is_awaited: false } && !has_publishes;
         let mode = if origin == Origin::Transaction && has_publishes && !settles.is_empty() {
             SettleMode::UnlessRefused
@@ -466,17 +469,17 @@ impl SessionState {
             SettleMode::Prompt
         };
         let may_delay = is_unawaited && self.may_delay(&settles);
-        let batch = Batch {
+        let batch = UncommittedBatch {
             mode,
             is_awaited: origin == Origin::Client { is_awaited: true },
-            ..Batch::unobserved(settles, BatchContent::Empty)
+            ..UncommittedBatch::unobserved(settles, BatchContent::Empty)
         };
         (batch, may_delay)
     }
 
     /// Numbers a batch, queues it for sending and keeps it until it is committed. Returns its
     /// number.
-    pub(super) fn push_batch(&mut self, mut batch: Batch, may_delay: bool) -> u64 {
+    pub(super) fn push_batch(&mut self, mut batch: UncommittedBatch, may_delay: bool) -> u64 {
         self.close_batch();
         self.last += 1;
         batch.number = self.last;
@@ -508,7 +511,7 @@ impl SessionState {
             return;
         }
         // No-ack consumers have no prefetch window, so the acks can be delayed.
-        let batch = Batch::unobserved(settles, BatchContent::Empty);
+        let batch = UncommittedBatch::unobserved(settles, BatchContent::Empty);
         match self.open.as_mut().filter(|open| open.has_room()) {
             Some(open) => open.join(batch, None, true),
             None => _ = self.push_batch(batch, true),
@@ -605,9 +608,10 @@ impl SessionState {
                 how: *how,
                 ranges,
             };
-            match is_stream {
-                true => self.send(ToLeader::SettleStream { settle }),
-                false => settles.push(settle),
+            if is_stream {
+                self.send(ToLeader::SettleStream { settle })
+            } else {
+                settles.push(settle)
             }
         }
         settles

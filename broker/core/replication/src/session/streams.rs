@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use leveret_queue::{ConsumerSlot, ConsumerSpec, MemberLink, QueueId, Seq, Start, StreamQuery};
 
-use super::Session;
+use super::GroupSession;
 use crate::protocol::ToLeader;
 use crate::reply::Reply;
 
-impl Session {
+impl GroupSession {
     /// Sends a request to a stream. It follows the session's earlier batches.
     pub fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl Reply>) {
         self.request(reply, |request| ToLeader::StreamQuery {
@@ -19,7 +19,7 @@ impl Session {
         });
     }
 
-    /// Like [`Session::attach`], for a member of a stream's consumer group.
+    /// Like [`GroupSession::attach`], for a member of a stream's consumer group.
     pub fn attach_member(
         &self,
         queue: QueueId,

@@ -132,20 +132,20 @@ impl Sent {
 }
 
 /// A session without a leader, and its transport.
-fn without_leader() -> (Session, Arc<Sent>) {
+fn without_leader() -> (GroupSession, Arc<Sent>) {
     let sent = Arc::new(Sent::default());
     let me = SessionId { node: 2, boot: 1 };
-    (Session::new(me, 256, sent.clone()), sent)
+    (GroupSession::new(me, 256, sent.clone()), sent)
 }
 
-fn with_leader() -> (Session, Arc<Sent>) {
+fn with_leader() -> (GroupSession, Arc<Sent>) {
     let (session, sent) = without_leader();
     session.set_leader(Some(LEADER));
     (session, sent)
 }
 
 /// Simulates a reconnect to the same leader.
-fn reconnect(session: &Session) {
+fn reconnect(session: &GroupSession) {
     session.set_leader(None);
     session.set_leader(Some(LEADER));
 }
@@ -177,11 +177,11 @@ fn attached(sent: &Sent, stream_start: Option<Seq>) -> FromLeader {
     }
 }
 
-fn consumes(session: &Session, sent: &Sent, limiter: Option<Arc<Limiter>>) -> ConsumerSlot {
+fn consumes(session: &GroupSession, sent: &Sent, limiter: Option<Arc<Limiter>>) -> ConsumerSlot {
     consumes_as(session, sent, spec(limiter))
 }
 
-fn consumes_as(session: &Session, sent: &Sent, spec: ConsumerSpec) -> ConsumerSlot {
+fn consumes_as(session: &GroupSession, sent: &Sent, spec: ConsumerSpec) -> ConsumerSlot {
     let reply = Slot::new();
     session.attach(QUEUE, spec, false, &reply);
     session.receive(LEADER, attached(sent, None));
@@ -210,7 +210,7 @@ fn message(bytes: u32) -> Message {
 }
 
 /// Delivers a message of `bytes` bytes with the given delivery and sequence numbers.
-fn delivers(session: &Session, slot: ConsumerSlot, (number, seq): (u64, Seq), bytes: u32) {
+fn delivers(session: &GroupSession, slot: ConsumerSlot, (number, seq): (u64, Seq), bytes: u32) {
     let item = Item {
         number,
         seq,
@@ -535,9 +535,10 @@ fn unusable_prefetch_slots_go_to_waiting_consumers() {
             session.receive(LEADER, FromLeader::SlotsWanted { key: slot.key() });
         }
         assert!(sent.woken.lock().is_empty());
-        let msg = match queue_is_gone {
-            true => FromLeader::Cancelled { key: gone.key() },
-            false => FromLeader::NotLeading,
+        let msg = if queue_is_gone {
+            FromLeader::Cancelled { key: gone.key() }
+        } else {
+            FromLeader::NotLeading
         };
         session.receive(LEADER, msg);
         let woken = sent
@@ -585,7 +586,7 @@ const BUSY_SENDS: u64 = 1000;
 
 #[derive(Default)]
 struct Busy {
-    session: OnceLock<Weak<Session>>,
+    session: OnceLock<Weak<GroupSession>>,
     sent: AtomicU64,
 }
 
@@ -630,7 +631,7 @@ impl Transport for Busy {
 fn sending_thread_hands_over_after_its_limit() {
     let busy = Arc::new(Busy::default());
     let me = SessionId { node: 2, boot: 1 };
-    let session = Arc::new(Session::new(me, 256, busy.clone()));
+    let session = Arc::new(GroupSession::new(me, 256, busy.clone()));
     session.set_leader(Some(LEADER));
     let set = busy.session.set(Arc::downgrade(&session));
     set.expect("the only one");

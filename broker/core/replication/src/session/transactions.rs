@@ -9,9 +9,9 @@ use leveret_cluster::{GroupId, Notify};
 use leveret_queue::transaction::{Failure, TransactionId};
 use leveret_queue::{QueueId, SettleCause, SettleRange, UnackedRange};
 
-use super::Session;
+use super::GroupSession;
 use super::forwarding::queues_of;
-use super::state::{Batch, SessionState, add, single};
+use super::state::{SessionState, UncommittedBatch, add, single};
 use crate::protocol::{BatchContent, Settlement, StepAction, ToLeader, TransactionStep};
 use crate::{QueueReply, Reply};
 
@@ -54,7 +54,7 @@ impl SessionState {
     }
 
     /// Empties a batch whose step names a queue that has moved, and fails the step.
-    pub(in crate::session) fn withdraw_step(&mut self, batch: &mut Batch) {
+    pub(in crate::session) fn withdraw_step(&mut self, batch: &mut UncommittedBatch) {
         leveret_host::reached("a transaction follows its queue to another group");
         batch.content = BatchContent::Empty;
         batch.settles.clear();
@@ -69,7 +69,7 @@ impl SessionState {
     }
 }
 
-impl Session {
+impl GroupSession {
     /// Submits a step with its settles. The reply is [`QueueReply::Outcome`]. That of a commit or a
     /// fence comes once all groups have committed their parts of the transaction.
     pub fn submit_step(
@@ -93,7 +93,7 @@ impl Session {
             return reply.complete(QueueReply::Outcome(Err(Failure::LostDelivery)));
         };
         let content = BatchContent::Step(Box::new(step));
-        let batch = inner.push_batch(Batch::unobserved(settles, content), false);
+        let batch = inner.push_batch(UncommittedBatch::unobserved(settles, content), false);
         inner.request(reply.clone(), |request| ToLeader::Outcome {
             request,
             batch,
@@ -118,7 +118,7 @@ impl Session {
         }
     }
 
-    /// Ends a queue's hold. Returns the group and the number that [`Session::committed`] must reach,
+    /// Ends a queue's hold. Returns the group and the number that [`GroupSession::committed`] must reach,
     /// at which `notify` is notified.
     pub fn decide(
         &self,
@@ -139,9 +139,9 @@ impl Session {
                 is_committed,
             },
         };
-        let batch = Batch {
+        let batch = UncommittedBatch {
             notify: notify.into_iter().collect(),
-            ..Batch::unobserved(Vec::new(), BatchContent::Step(Box::new(step)))
+            ..UncommittedBatch::unobserved(Vec::new(), BatchContent::Step(Box::new(step)))
         };
         let number = inner.push_batch(batch, false);
         self.pump(inner);

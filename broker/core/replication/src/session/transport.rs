@@ -3,9 +3,9 @@
 use leveret_cluster::GroupId;
 use leveret_queue::Waiter;
 
-use super::Leader;
 #[cfg(doc)]
-use super::Session;
+use super::GroupSession;
+use super::Leader;
 use super::lease::LeasePeriod;
 use crate::protocol::{SessionId, ToLeader};
 
@@ -29,10 +29,10 @@ pub trait Transport: Send + Sync {
 
     /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
     fn wake(&self, waiters: Vec<Waiter>);
-    /// Asks another task to call [`Session::resume_sending`] soon. Returns `false` if there is
+    /// Asks another task to call [`GroupSession::resume_sending`] soon. Returns `false` if there is
     /// none, in which case the caller continues itself.
     fn relieve(&self, group: GroupId) -> bool;
-    /// Has another task call [`Session::end_turn`] once the tasks that are ready have run. Returns
+    /// Has another task call [`GroupSession::end_turn`] once the tasks that are ready have run. Returns
     /// `false` if there is none. Called with the session's lock held.
     fn await_end_of_turn(&self, group: GroupId) -> bool;
 }

@@ -150,12 +150,13 @@ impl Setup<'_> {
     }
 
     async fn declare_internal(&mut self, name: &ShortStr) -> Result<ExchangeDeclare, Closed> {
-        let (kind, mut arguments) = match self.lacks_type {
-            false => (
+        let (kind, mut arguments) = if !self.lacks_type {
+            (
                 ExchangePlugin::FederationUpstream.as_str(),
                 self.route.hop_limit().to_arguments(),
-            ),
-            true => ("fanout", FieldTable::new()),
+            )
+        } else {
+            ("fanout", FieldTable::new())
         };
         arguments.insert(INTERNAL_PURPOSE, "federation");
         let declare = ExchangeDeclare {

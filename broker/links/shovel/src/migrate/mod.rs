@@ -204,22 +204,19 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     let amqp_from = source.amqp().await.map_err(|e| format!("--from: {e}"))?;
     let amqp_to = destination.amqp().await.map_err(|e| format!("--to: {e}"))?;
     let may_say_who = destination.may_impersonate().await?;
-    match state.definitions_done() {
-        true => {
-            println!("The definitions were imported by the run before.");
-            import_new(
-                exported,
-                &[&queues, copied].concat(),
-                &destination,
-                vhost.as_deref(),
-            )
-            .await?;
-        }
-        false => {
-            exported.import(&destination, vhost.as_deref()).await?;
-            state.set_definitions_done()?;
-            println!("The definitions are imported.");
-        }
+    if state.definitions_done() {
+        println!("The definitions were imported by the run before.");
+        import_new(
+            exported,
+            &[&queues, copied].concat(),
+            &destination,
+            vhost.as_deref(),
+        )
+        .await?;
+    } else {
+        exported.import(&destination, vhost.as_deref()).await?;
+        state.set_definitions_done()?;
+        println!("The definitions are imported.");
     }
     if let Some(open) = state.open_queue() {
         println!(

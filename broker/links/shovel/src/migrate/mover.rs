@@ -287,18 +287,20 @@ impl<'a> Mover<'a> {
                 outcome: &mut self.outcome,
                 error: None,
             };
-            let moved = match queue.auto_delete {
-                true => by_get(source, destination, waiting, &mut watching).await,
-                false => by_consumer(source, destination, waiting, &mut watching).await,
+            let moved = if queue.auto_delete {
+                by_get(source, destination, waiting, &mut watching).await
+            } else {
+                by_consumer(source, destination, waiting, &mut watching).await
             };
             if let Some(error) = watching.error {
                 return Err(Trouble::All(error));
             }
             if !moved? {
                 // Other consumers may have taken the counted messages, or may get all deliveries.
-                silent = match self.state.moved(vhost, name) > before {
-                    true => 0,
-                    false => silent + 1,
+                silent = if self.state.moved(vhost, name) > before {
+                    0
+                } else {
+                    silent + 1
                 };
                 if silent >= SILENT_MAX {
                     return Err(Failure::Silent.into());

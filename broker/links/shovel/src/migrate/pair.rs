@@ -100,9 +100,10 @@ pub async fn counts(
 }
 
 pub fn refused_login(side: &str, why: Closed, hint: &str) -> Trouble {
-    match why.is(ReplyCode::AccessRefused) {
-        true => Trouble::All(format!("{side}: {why}{hint}")),
-        false => closed(side, why),
+    if why.is(ReplyCode::AccessRefused) {
+        Trouble::All(format!("{side}: {why}{hint}"))
+    } else {
+        closed(side, why)
     }
 }
 

@@ -73,9 +73,10 @@ impl Progress {
     /// Prints a line, replacing the bar on a terminal.
     pub fn line(&self, text: &str) {
         let text: String = text.chars().filter(|c| !c.is_control()).collect();
-        match self.terminal {
-            true => println!("\r{text}\x1b[K"),
-            false => println!("{text}"),
+        if self.terminal {
+            println!("\r{text}\x1b[K")
+        } else {
+            println!("{text}")
         }
     }
 }

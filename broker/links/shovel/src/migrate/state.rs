@@ -228,9 +228,10 @@ impl State {
     /// The state file cannot be written.
     pub fn add(&mut self, vhost: &str, name: &str, messages: u64) -> Result<(), String> {
         self.entry(vhost, name).0 += messages;
-        match self.saved.elapsed() >= SAVE {
-            true => self.save(),
-            false => Ok(()),
+        if self.saved.elapsed() >= SAVE {
+            self.save()
+        } else {
+            Ok(())
         }
     }
 

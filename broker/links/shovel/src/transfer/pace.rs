@@ -84,9 +84,10 @@ impl Pace {
 
     /// The limit on messages in flight.
     pub fn window(&self) -> usize {
-        match self.drains() {
-            true => 1 + self.arrived / CONFIRMS_PER_SLOT,
-            false => usize::MAX,
+        if self.drains() {
+            1 + self.arrived / CONFIRMS_PER_SLOT
+        } else {
+            usize::MAX
         }
     }
 }

@@ -48,9 +48,10 @@ pub fn with_checked_original(stored: Vec<u8>, body: &[u8]) -> Vec<u8> {
     message.extend_from_slice(rest.footer);
     let fields =
         Sections::parse(&message).and_then(|all| all.properties.fields::<PROPERTY_COUNT>());
-    match fields.is_ok_and(|fields| fields[USER_ID].bytes() == user) {
-        true => stored,
-        false => plain,
+    if fields.is_ok_and(|fields| fields[USER_ID].bytes() == user) {
+        stored
+    } else {
+        plain
     }
 }
 

@@ -88,9 +88,10 @@ pub(super) fn put_bare_message<'a>(sections: &Sections<'a>, out: &mut Vec<u8>) -
     while let Some((prefix, part)) = next_part(&mut rest, sections.is_encoded) {
         put(out, Value::Binary(prefix));
         put(out, Value::Uint(part.len() as u32));
-        match body.is_empty() {
-            true => body = part.into(),
-            false => body.to_mut().extend_from_slice(part),
+        if body.is_empty() {
+            body = part.into()
+        } else {
+            body.to_mut().extend_from_slice(part)
         }
     }
     body
@@ -146,9 +147,10 @@ fn put_properties(sections: &Sections<'_>, mut out: Properties<'_>) -> Result<()
         put_id_header(out, b"x-message-id", id);
         put_id_header(out, b"x-correlation-id", correlation);
     });
-    match out.0.len() > start + size_of::<u32>() {
-        true => out.add(Property::Headers, &[]),
-        false => out.0.truncate(start),
+    if out.0.len() > start + size_of::<u32>() {
+        out.add(Property::Headers, &[])
+    } else {
+        out.0.truncate(start)
     }
     if !durable.is_null() {
         out.add(Property::DeliveryMode, &[1 + u8::from(durable.flag()?)]);

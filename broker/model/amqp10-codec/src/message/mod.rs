@@ -74,9 +74,10 @@ impl<'a> Sections<'a> {
             let (code, content) = Value::read_described(&mut rest)?;
             let end = payload.len() - rest.len();
             let is_body = (DATA..=AMQP_VALUE).contains(&code);
-            let is_in_order = match is_body && last >= DATA {
-                true => code == last && code != AMQP_VALUE,
-                false => code > last,
+            let is_in_order = if is_body && last >= DATA {
+                code == last && code != AMQP_VALUE
+            } else {
+                code > last
             };
             if !is_in_order {
                 return Err(Malformed(

@@ -176,11 +176,13 @@ fn put_annotations(
             name if name.starts_with(b"x-") && name.is_ascii() => name,
             _ => continue,
         };
-        match BROKER_HEADERS.contains(&field.name) {
-            _ if replaced.contains(&name) => continue,
-            true => replaced.push(name),
-            false if original.is_none() => {}
-            false => continue,
+        if replaced.contains(&name) {
+            continue;
+        }
+        if BROKER_HEADERS.contains(&field.name) {
+            replaced.push(name);
+        } else if original.is_some() {
+            continue;
         }
         add(Symbol(name), &|out| match field.name {
             b"x-death" => out.extend(encode::array(

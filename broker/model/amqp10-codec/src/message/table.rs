@@ -116,9 +116,10 @@ pub fn put_table(out: &mut Vec<u8>, table: &FieldTable) {
 
 /// The key of a nested table's field: a symbol, unless the name is not ASCII.
 fn nested_key(name: &[u8]) -> Value<'_> {
-    match name.is_ascii() {
-        true => Value::Symbol(name),
-        false => text(name),
+    if name.is_ascii() {
+        Value::Symbol(name)
+    } else {
+        text(name)
     }
 }
 

@@ -294,9 +294,10 @@ impl View {
     }
 
     fn retire(&mut self, call: Call, now_us: u64) {
-        match !call.is_complete() || call.is_problem() || call.is_slow(now_us) {
-            true => keep(&mut self.notable, call),
-            false => keep(&mut self.ordinary, call),
+        if !call.is_complete() || call.is_problem() || call.is_slow(now_us) {
+            keep(&mut self.notable, call)
+        } else {
+            keep(&mut self.ordinary, call)
         };
     }
 }

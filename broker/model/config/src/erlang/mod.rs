@@ -257,9 +257,10 @@ impl Settings {
         }
         // A list or a limit replaces the earlier one only if all of it is valid.
         for prefix in replaces {
-            let loser = match rejected.iter().any(|key| key.starts_with(&prefix)) {
-                true => &mut accepted,
-                false => &mut self.all,
+            let loser = if rejected.iter().any(|key| key.starts_with(&prefix)) {
+                &mut accepted
+            } else {
+                &mut self.all
             };
             loser.retain(|set| !set.key.starts_with(&prefix));
         }

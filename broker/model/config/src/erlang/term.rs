@@ -31,12 +31,13 @@ impl Term {
     /// A line of text that parses as this term.
     pub(crate) fn source(&self) -> String {
         let quoted = |text: &str, quote: char| {
-            let escaped = text
-                .chars()
-                .map(|c| match c == quote || c == '\\' || c.is_control() {
-                    true => format!("\\x{{{:x}}}", u32::from(c)),
-                    false => c.to_string(),
-                });
+            let escaped = text.chars().map(|c| {
+                if c == quote || c == '\\' || c.is_control() {
+                    format!("\\x{{{:x}}}", u32::from(c))
+                } else {
+                    c.to_string()
+                }
+            });
             format!("{quote}{}{quote}", escaped.collect::<String>())
         };
         let joined = |items: &[Term]| Vec::from_iter(items.iter().map(Term::source)).join(",");
@@ -106,9 +107,10 @@ impl<'a> Parser<'a> {
         let term = self.term(0)?;
         self.eat(".");
         self.skip_blanks();
-        match self.rest.is_empty() {
-            true => Ok(Some(term)),
-            false => Err("expected the end of the text after the term"),
+        if self.rest.is_empty() {
+            Ok(Some(term))
+        } else {
+            Err("expected the end of the text after the term")
         }
     }
 

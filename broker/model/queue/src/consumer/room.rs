@@ -108,13 +108,15 @@ impl Consumer {
     /// The state in which the consumer waits for its full connection.
     pub fn awaiting_link(&mut self, now_ms: u64) -> State {
         let pace = &mut self.pace;
-        pace.stall_until_ms = match now_ms < pace.slow_until_ms {
-            true => 0,
-            false => now_ms.saturating_add(STALL_MS).min(pace.stall_until_ms),
+        pace.stall_until_ms = if now_ms < pace.slow_until_ms {
+            0
+        } else {
+            now_ms.saturating_add(STALL_MS).min(pace.stall_until_ms)
         };
-        match self.spec.link.is_draining() && self.room(1) > 0 {
-            true => State::Awaiting(self.pace.stall_until_ms),
-            false => State::Waiting,
+        if self.spec.link.is_draining() && self.room(1) > 0 {
+            State::Awaiting(self.pace.stall_until_ms)
+        } else {
+            State::Waiting
         }
     }
 }

@@ -59,9 +59,10 @@ impl SeenKeys {
     }
 
     pub(super) fn set(&mut self, queue: QueueId, scope: Scope, log: KeyLog) {
-        match log.is_empty() {
-            true => self.sets.remove(&(queue, scope)),
-            false => self.sets.insert((queue, scope), log),
+        if log.is_empty() {
+            self.sets.remove(&(queue, scope))
+        } else {
+            self.sets.insert((queue, scope), log)
         };
     }
 

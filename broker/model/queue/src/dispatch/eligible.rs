@@ -79,12 +79,12 @@ impl Eligible {
     /// The position of a turn's block, or `None` for the front.
     #[inline]
     fn block_of(&self, turn: Turn) -> Option<usize> {
-        match self.blocks.back()?.floor <= turn {
-            true => Some(self.blocks.len() - 1),
-            false => self
-                .blocks
+        if self.blocks.back()?.floor <= turn {
+            Some(self.blocks.len() - 1)
+        } else {
+            self.blocks
                 .partition_point(|block| block.floor <= turn)
-                .checked_sub(1),
+                .checked_sub(1)
         }
     }
 

@@ -150,9 +150,10 @@ impl KeyIndex {
     }
 
     pub fn priority_of(&self, level: u8) -> u8 {
-        match level < self.normal_levels {
-            true => 0,
-            false => level.min((self.coverage.len() - 1) as u8),
+        if level < self.normal_levels {
+            0
+        } else {
+            level.min((self.coverage.len() - 1) as u8)
         }
     }
 
@@ -377,9 +378,10 @@ impl KeyIndex {
     /// Puts a key into the list that its state calls for, or forgets it.
     fn schedule(&mut self, id: KeyId) {
         let key = &self.keys[id];
-        let (concurrency, rate) = match key.name.is_empty() {
-            true => (None, None),
-            false => (self.rules.concurrency, self.rules.rate),
+        let (concurrency, rate) = if key.name.is_empty() {
+            (None, None)
+        } else {
+            (self.rules.concurrency, self.rules.rate)
         };
         let token_ms = rate.map_or(0, |rate| rate.next_ms(key.bucket));
         let (status, rank) = match self.lanes.next(id, key) {
@@ -455,9 +457,10 @@ impl KeyIndex {
 
     /// The number of keys that take turns. It is 0 unless the order is fair.
     pub fn rotating_keys(&self) -> usize {
-        match self.rules.is_fair {
-            true => self.eligible.len() + self.blocked_keys as usize,
-            false => 0,
+        if self.rules.is_fair {
+            self.eligible.len() + self.blocked_keys as usize
+        } else {
+            0
         }
     }
 

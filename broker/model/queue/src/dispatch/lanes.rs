@@ -65,9 +65,10 @@ impl Lanes {
     /// The priority and the number of a key's next message.
     #[inline]
     pub fn next(&self, id: KeyId, key: &Key) -> Option<(u8, Seq)> {
-        match self.upper.is_empty() && self.unlinked.is_empty() {
-            true => (key.lane.first != 0).then_some((0, key.lane.first)),
-            false => self.search(id, key),
+        if self.upper.is_empty() && self.unlinked.is_empty() {
+            (key.lane.first != 0).then_some((0, key.lane.first))
+        } else {
+            self.search(id, key)
         }
     }
 

@@ -255,9 +255,10 @@ impl EntryBuilder {
             + message.properties.len()
             + body_len
             + 8;
-        match body_len < BodyBuffer::LARGE_BYTES {
-            true => self.buf.reserve(bytes),
-            false => self.reserve_large(bytes, queues.len()),
+        if body_len < BodyBuffer::LARGE_BYTES {
+            self.buf.reserve(bytes)
+        } else {
+            self.reserve_large(bytes, queues.len())
         }
         let (expires, expiration) = super::expiration_field(message.expiration_ms);
         let flags = expires

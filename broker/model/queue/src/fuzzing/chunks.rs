@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_amqp10_codec::restore_verbatim;
-use leveret_stream_codec::{Batch, Compression, Entry, NewChunk, Published};
+use leveret_stream_codec::{Compression, Entry, NewChunk, Published, SubEntryBatch};
 
 use crate::entry::chunk::{LastChunk, read_chunks};
 use crate::entry::{EntryReader, Op};
@@ -15,7 +15,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     let entries = Compression::ALL.into_iter().flat_map(|compression| {
         let (mut packed, mut chunk) = (Vec::new(), NewChunk::default());
         let messages = [&with_properties[..], b"", &[7; 90]];
-        let batch = Batch::pack(compression, messages, &mut packed).expect("a small batch");
+        let batch = SubEntryBatch::pack(compression, messages, &mut packed).expect("a small batch");
         chunk.push(Published::message(1, b"\0Su\xa0\x03one"));
         chunk.push(Published {
             id: 2,

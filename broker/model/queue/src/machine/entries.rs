@@ -342,7 +342,7 @@ impl Machine {
         passed_on: &mut Vec<(QueueId, Hot)>,
     ) -> Result<(), EntryError> {
         let marked = reader.passed_on();
-        let mirrored = self.lead != Lead::Local;
+        let is_replicated = self.lead != Lead::Local;
         let may_share = table.len() > 1;
         let counts_overhead = reader.counts_overhead();
         let is_logged = location.is_journaled();
@@ -382,7 +382,7 @@ impl Machine {
                 } else {
                     0
                 };
-                let journaled = mirrored || persistent && queue.settings.durable;
+                let journaled = is_replicated || persistent && queue.settings.durable;
                 queue
                     .overhead
                     .add(number, overhead, journaled && is_logged, counts_overhead);
@@ -402,9 +402,10 @@ impl Machine {
                     claimable: false,
                     level,
                 };
-                match is_letter {
-                    true => passed_on.push((*id, hot)),
-                    false => queue.enqueue(hot, store, &mut self.totals),
+                if is_letter {
+                    passed_on.push((*id, hot))
+                } else {
+                    queue.enqueue(hot, store, &mut self.totals)
                 }
             }
             if !paged.is_empty() {

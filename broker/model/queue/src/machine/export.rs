@@ -233,9 +233,10 @@ impl Copier<'_> {
                 state.bytes += u64::from(message.body_len());
             }
         }
-        match self.entry.weight() >= ENTRY_BYTES && !self.entry.is_inside_chunk() {
-            true => self.flush(),
-            false => Ok(()),
+        if self.entry.weight() >= ENTRY_BYTES && !self.entry.is_inside_chunk() {
+            self.flush()
+        } else {
+            Ok(())
         }
     }
 

@@ -114,9 +114,10 @@ impl Machine {
                 continue;
             }
             let had_readers = first > 1 && queue.settings.stream;
-            let first = match had_readers {
-                true => first.saturating_add(CLOCK_NUMBERS_END),
-                false => first,
+            let first = if had_readers {
+                first.saturating_add(CLOCK_NUMBERS_END)
+            } else {
+                first
             };
             queue.next_seq = queue.next_seq.max(first);
             if had_readers && let Some(stream) = &mut queue.stream {

@@ -249,9 +249,10 @@ impl Machine {
             report(id, || Event::Delivered(hot.seq));
             match holder.and_then(|slot| queue.consumers.find(slot)) {
                 Some(holder) => {
-                    match holder.spec.no_ack {
-                        true => queue.counters.got_no_ack += 1,
-                        false => queue.counters.got += 1,
+                    if holder.spec.no_ack {
+                        queue.counters.got_no_ack += 1
+                    } else {
+                        queue.counters.got += 1
                     }
                     queue.unacked += 1;
                     queue.unacked_bytes += u64::from(hot.size);
@@ -370,14 +371,17 @@ impl Machine {
                 return;
             };
             let here = self.with(id, now_ms, store, effects, |queue, ctx| {
-                match queue.timer_ms == at {
-                    // The end of the wait sets the timer again.
-                    true if queue.awaits_reattach => {
+                if queue.timer_ms == at {
+                    if queue.awaits_reattach {
+                        // The end of the wait sets the timer again.
+
                         queue.timer_ms = u64::MAX;
                         0
+                    } else {
+                        queue.moved_by(|queue| queue.tick(ctx))
                     }
-                    true => queue.moved_by(|queue| queue.tick(ctx)),
-                    false => 0,
+                } else {
+                    0
                 }
             });
             moved += here.unwrap_or(0);

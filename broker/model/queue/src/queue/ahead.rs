@@ -88,9 +88,10 @@ impl Queue {
 
     /// Logs that a message and its successors may be delivered.
     pub(super) fn cover(&mut self, seq: Seq, ctx: &mut Ctx<'_>) {
-        match self.uses_marks() && (!self.ready.is_in_order() || self.ready.has_older(seq)) {
-            true => self.mark_ahead(Some(seq), ctx),
-            false => self.keep_ahead(seq, ctx.now_ms, ctx.effects),
+        if self.uses_marks() && (!self.ready.is_in_order() || self.ready.has_older(seq)) {
+            self.mark_ahead(Some(seq), ctx)
+        } else {
+            self.keep_ahead(seq, ctx.now_ms, ctx.effects)
         }
     }
 

@@ -498,9 +498,10 @@ impl Queue {
                 .and_then(|it| it.turn_length());
             consumer.turn_left = Some(length.unwrap_or(u32::MAX));
             if matches!(consumer.state, State::Waiting | State::Awaiting(_)) {
-                match consumer.window_full() && consumer.promised == 0 {
-                    true => self.consumers.deactivate(slot.index, State::Prefetch),
-                    false => self.consumers.activate(slot.index),
+                if consumer.window_full() && consumer.promised == 0 {
+                    self.consumers.deactivate(slot.index, State::Prefetch)
+                } else {
+                    self.consumers.activate(slot.index)
                 }
             }
         }

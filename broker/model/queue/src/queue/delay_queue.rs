@@ -102,9 +102,10 @@ impl Queue {
             && let Some(hot) = self.ready.pop_level(lane)
         {
             quota.take(&hot);
-            let bytes_max = match ctx.store.memory_tight() {
-                true => PARKED_BYTES_MAX_TIGHT,
-                false => PARKED_BYTES_MAX,
+            let bytes_max = if ctx.store.memory_tight() {
+                PARKED_BYTES_MAX_TIGHT
+            } else {
+                PARKED_BYTES_MAX
             };
             if due_ms <= now_ms {
                 Some(hot)

@@ -159,9 +159,10 @@ impl Queue {
                     return Ok(false);
                 }
             }
-            let promised = match self.is_near_limit() {
-                true => 0,
-                false => self.consumers.promised_elsewhere(),
+            let promised = if self.is_near_limit() {
+                0
+            } else {
+                self.consumers.promised_elsewhere()
             };
             if self.ready.available() <= promised {
                 break;
@@ -280,9 +281,10 @@ impl Queue {
             return false;
         }
         if consumer.promised > 0 || !limiter.try_take(waiter, &mut consumer.turn) {
-            match limiter.is_granted() {
-                true => self.consumers.promise(index),
-                false => self.consumers.deactivate(index, State::Waiting),
+            if limiter.is_granted() {
+                self.consumers.promise(index)
+            } else {
+                self.consumers.deactivate(index, State::Waiting)
             }
             return false;
         }
@@ -366,9 +368,10 @@ impl Queue {
             delivery_count,
             turn,
         };
-        match no_ack {
-            true => self.counters.delivered_no_ack += 1,
-            false => self.counters.delivered += 1,
+        if no_ack {
+            self.counters.delivered_no_ack += 1
+        } else {
+            self.counters.delivered += 1
         }
         if goes {
             push_with(&mut stage.deliveries, || delivery(0));

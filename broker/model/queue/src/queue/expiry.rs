@@ -100,9 +100,10 @@ impl Ttls {
     }
 
     pub(super) fn set(&mut self, ttl_ms: Option<u64>, next_seq: Seq) {
-        match self.is_stream {
-            true => self.history = TtlHistory::always(ttl_ms),
-            false => self.history.set(next_seq, ttl_ms),
+        if self.is_stream {
+            self.history = TtlHistory::always(ttl_ms)
+        } else {
+            self.history.set(next_seq, ttl_ms)
         }
     }
 

@@ -103,9 +103,10 @@ impl Queue {
         let exact = Planned {
             delivered_below: delivered.below,
             doubted_below: inherited.doubt().below.max(self.doubted_letters_end()),
-            idle_ms: match consumers.attached == 0 && !awaits_reattach {
-                true => now_ms.saturating_sub(*last_used_ms),
-                false => 0,
+            idle_ms: if consumers.attached == 0 && !awaits_reattach {
+                now_ms.saturating_sub(*last_used_ms)
+            } else {
+                0
             },
             turns: planned
                 .as_ref()

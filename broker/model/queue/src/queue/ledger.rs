@@ -108,12 +108,11 @@ impl Queue {
             ledger.is_logged = false;
         }
         if logs && !ledger.is_logged {
-            let pieces = match tokens.keys.len() <= LOGGED_KEYS_MAX {
-                true => records::token_pieces(tokens).concat(),
-                false => {
-                    tokens.any_key = tokens.any_key.max(ledger.emptiest);
-                    records::tokens(tokens, None, 0)
-                }
+            let pieces = if tokens.keys.len() <= LOGGED_KEYS_MAX {
+                records::token_pieces(tokens).concat()
+            } else {
+                tokens.any_key = tokens.any_key.max(ledger.emptiest);
+                records::tokens(tokens, None, 0)
             };
             ctx.effects
                 .log_notes(self.id, &[records::NO_TOKENS_RECORD, &pieces[..]].concat());

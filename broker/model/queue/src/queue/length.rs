@@ -139,9 +139,10 @@ impl Queue {
     /// for do not. While a new leader `is_armed`, neither do those that consumers may reclaim.
     /// Restored dead letters that are not read yet never cause a refusal.
     pub fn capacity(&self, new: u32, is_armed: bool, now_ms: u64) -> Capacity {
-        let (claimable, claimable_end) = match is_armed {
-            true => (self.ready.claimable(&self.inherited), self.inherited.below),
-            false => (0, 0),
+        let (claimable, claimable_end) = if is_armed {
+            (self.ready.claimable(&self.inherited), self.inherited.below)
+        } else {
+            (0, 0)
         };
         let marked = Length::of(self.uncounted_marks(claimable_end));
         let exempt = self.deliverable().part(claimable).plus(marked);

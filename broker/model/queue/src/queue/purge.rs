@@ -43,9 +43,10 @@ fn release_paged(tail: &RunSet, store: &dyn Store) -> u64 {
     let mut journaled = 0;
     for (segment, messages) in tail.segments() {
         let location = Location(u64::from(segment) << 32);
-        match location.is_journaled() {
-            true => journaled += messages,
-            false => store.release(location, u32::try_from(messages).unwrap_or(u32::MAX)),
+        if location.is_journaled() {
+            journaled += messages
+        } else {
+            store.release(location, u32::try_from(messages).unwrap_or(u32::MAX))
         }
     }
     journaled

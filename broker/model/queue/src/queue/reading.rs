@@ -267,10 +267,10 @@ impl Queue {
                 Some(stream) => self.ready.runs_after(stream.last_read(), messages),
                 None => self.ready.upcoming(0, messages),
             };
-            match runs.is_empty() {
-                true if !waits => self.reading = None,
-                true => {}
-                false => ctx.store.read_ahead(ctx.group, self.id, runs),
+            if !runs.is_empty() {
+                ctx.store.read_ahead(ctx.group, self.id, runs);
+            } else if !waits {
+                self.reading = None;
             }
         } else if !waits && self.ready.is_empty() {
             self.reading = None;

@@ -26,9 +26,10 @@ pub(crate) struct RequeueBudget {
 
 impl RequeueBudget {
     pub fn left(self, now_ms: u64) -> u32 {
-        match now_ms.saturating_sub(self.last_ms) < PAUSE_MS {
-            true => REQUEUE_MAX.saturating_sub(self.used),
-            false => REQUEUE_MAX,
+        if now_ms.saturating_sub(self.last_ms) < PAUSE_MS {
+            REQUEUE_MAX.saturating_sub(self.used)
+        } else {
+            REQUEUE_MAX
         }
     }
 

@@ -71,9 +71,10 @@ impl Queue {
     pub fn list(&self, listing: &mut Listing) {
         self.ready.list(listing);
         if let Some(parked) = &self.parked {
-            let state = match self.settings.is_delay_queue() {
-                true => State::Ready,
-                false => State::Retrying,
+            let state = if self.settings.is_delay_queue() {
+                State::Ready
+            } else {
+                State::Retrying
             };
             listing.add_ascending(parked.range(listing.seqs()), state);
         }

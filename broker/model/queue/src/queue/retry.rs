@@ -36,9 +36,10 @@ impl Queue {
         let now_ms = ctx.store.clock().to_queue(ctx.now_ms);
         let is_exponential = ctx.store.dispatch_rules(self.id).is_backoff_exponential;
         for hot in held {
-            let delay_ms = match is_exponential {
-                true => retry.exponential_ms(hot.returns, hot.seq),
-                false => retry.delay_ms(hot.returns),
+            let delay_ms = if is_exponential {
+                retry.exponential_ms(hot.returns, hot.seq)
+            } else {
+                retry.delay_ms(hot.returns)
             };
             // The clock is rounded down, so a millisecond more keeps the message from being early.
             let due_ms = (now_ms + 1).saturating_add(delay_ms);

@@ -35,9 +35,10 @@ impl Queue {
         if let Some(restored) = &mut self.keys {
             restored.charge_tenant(self.id, ctx.store);
         }
-        let rules = match self.stream.is_some() || self.settings.is_delay_queue() {
-            true => Rules::default(),
-            false => ctx.store.dispatch_rules(self.id),
+        let rules = if self.stream.is_some() || self.settings.is_delay_queue() {
+            Rules::default()
+        } else {
+            ctx.store.dispatch_rules(self.id)
         };
         let bucket = self.follow_rates(&rules, ctx);
         self.has_loaded_rules = true;

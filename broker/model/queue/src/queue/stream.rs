@@ -192,9 +192,10 @@ impl Stream {
         self.end = stored.seq.saturating_add(1);
         self.recent_bytes += u64::from(stored.message.unpacked_body_len());
         self.recent.push_back(stored);
-        let max = match store.memory_tight() {
-            true => RECENT_TIGHT_MAX,
-            false => RECENT_MESSAGES_MAX,
+        let max = if store.memory_tight() {
+            RECENT_TIGHT_MAX
+        } else {
+            RECENT_MESSAGES_MAX
         };
         while self.recent.len() > max
             || self.recent.len() > 1 && self.recent_bytes > RECENT_BYTES_MAX

@@ -145,12 +145,13 @@ impl Queue {
         let is_ready = self.serves_consumers(now_ms)
             && (self.waiting.is_catching_up(now_ms) || self.consumers.has_ready(now_ms));
         let waiting = &mut self.waiting;
-        (waiting.since_ms, waiting.arrived_from) = match is_ready {
-            true => (
+        (waiting.since_ms, waiting.arrived_from) = if is_ready {
+            (
                 waiting.since_ms.min(now_ms),
                 waiting.arrived_from.min(self.fresh_from),
-            ),
-            false => (NEVER, Seq::MAX),
+            )
+        } else {
+            (NEVER, Seq::MAX)
         };
     }
 

@@ -219,10 +219,12 @@ impl Ready {
                 .extend(level.late.drain(..).map(|hot| (hot.seq, hot)));
             return Ok(());
         };
-        let (prospect, count) = match level.tail.first_seq() == Some(seq) {
-            true => (Prospect::Next, REFILL_MESSAGES),
-            false if continues_key => (Prospect::Next, 64),
-            false => (Prospect::Unknown, REFILL_MESSAGES),
+        let (prospect, count) = if level.tail.first_seq() == Some(seq) {
+            (Prospect::Next, REFILL_MESSAGES)
+        } else if continues_key {
+            (Prospect::Next, 64)
+        } else {
+            (Prospect::Unknown, REFILL_MESSAGES)
         };
         let has_room = level.has_room(prospect, size, refill.store);
         level.read_beside(&run, if has_room { count } else { 1 }, at, refill)?;

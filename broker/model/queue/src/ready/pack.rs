@@ -29,9 +29,10 @@ impl Ready {
             let mut runs = RunSet::default();
             for hot in level.head.drain(level.head.len() - count..) {
                 level.head_bytes -= u64::from(hot.size);
-                let barrier = match has_keys {
-                    true => short_run_barrier(self.barrier, hot.location),
-                    false => self.barrier,
+                let barrier = if has_keys {
+                    short_run_barrier(self.barrier, hot.location)
+                } else {
+                    self.barrier
                 };
                 runs.insert_behind(hot.seq, hot.location, barrier);
             }

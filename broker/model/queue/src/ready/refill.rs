@@ -65,9 +65,10 @@ impl Level {
     /// Makes the head hold a message with its body, unless the level is empty.
     #[inline(always)]
     pub(super) fn fill(&mut self, ctx: &Refill<'_>, level: u8) -> Result<(), StoreError> {
-        match self.head.front().is_some_and(|hot| hot.message.is_some()) {
-            true => Ok(()),
-            false => self.read_front(ctx, level),
+        if self.head.front().is_some_and(|hot| hot.message.is_some()) {
+            Ok(())
+        } else {
+            self.read_front(ctx, level)
         }
     }
 

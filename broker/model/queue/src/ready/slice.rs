@@ -41,15 +41,16 @@ pub(crate) fn read_run(
         }
     }
     let stored = walk(run.location)?;
-    match are_right(&stored) {
-        true => Ok(stored),
-        false => Err(StoreError(format!(
+    if are_right(&stored) {
+        Ok(stored)
+    } else {
+        Err(StoreError(format!(
             "messages from {} of queue {} are not where the index has them (segment {}, offset {})",
             run.first,
             queue,
             run.location.segment(),
             run.location.offset()
-        ))),
+        )))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use leveret_bytes::ByteReader;
 
-use super::{Mirrored, Replica};
+use super::{QueueReplica, Replica};
 use crate::checkpoint::{COMPACT_VERSION, Load, Locate, Sections, StateReader, encode_state};
 use crate::handover::Notes;
 use crate::{EntryError, Location, QueueId, RunSet, SessionId};
@@ -15,7 +15,7 @@ const FLAG_LEAVING: u32 = 2;
 const FLAG_EMPTY: u32 = 4;
 const FLAG_NOTES: u32 = 8;
 
-impl Mirrored {
+impl QueueReplica {
     fn flags(&self) -> u32 {
         let leaving = match self.leaving {
             None => 0,
@@ -29,7 +29,7 @@ impl Mirrored {
 }
 
 impl Replica {
-    fn sorted(&self) -> Vec<(QueueId, &Mirrored)> {
+    fn sorted(&self) -> Vec<(QueueId, &QueueReplica)> {
         let mut queues: Vec<_> = self.queues.iter().map(|(id, q)| (*id, q)).collect();
         queues.sort_unstable_by_key(|(id, _)| *id);
         queues
@@ -187,7 +187,7 @@ impl Replica {
                 .max(last.map_or(Location::START, Location::next));
             replica.queues.insert(
                 id,
-                Mirrored {
+                QueueReplica {
                     changed_in: 0,
                     max_priority,
                     used: flags & FLAG_USED != 0,

@@ -13,7 +13,7 @@
 
 use leveret_bytes::ByteReader;
 
-use super::{Mirrored, Replica};
+use super::{QueueReplica, Replica};
 use crate::amendment::{Amendment, Amendments};
 use crate::dedup::SeenKeys;
 use crate::delay::RETRY_TIME;
@@ -32,7 +32,7 @@ const PIECE_BYTES: usize = 64 << 10;
 /// All that a replica knows of one queue.
 #[derive(Clone, Debug)]
 pub struct WholeQueue {
-    queue: Mirrored,
+    queue: QueueReplica,
     amendments: Amendments,
     keys: SeenKeys,
 }
@@ -94,7 +94,7 @@ impl WholeQueue {
             keys,
         } = self;
         // The caller creates the queue and copies its messages.
-        let Mirrored {
+        let QueueReplica {
             changed_in: _,
             max_priority: _,
             used,
@@ -169,7 +169,7 @@ impl Replica {
     }
 
     fn install(&mut self, id: QueueId, piece: &[u8]) -> Result<(), EntryError> {
-        let Some(Mirrored {
+        let Some(QueueReplica {
             changed_in: _,
             max_priority: _,
             used,

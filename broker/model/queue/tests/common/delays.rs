@@ -290,9 +290,10 @@ fn retry_waits_for_its_longest_delay_after_the_clock_is_set_back() {
         queue.node.now += 3_600_000;
         queue.requeue(FAILED);
         queue.node.now -= 3_600_000;
-        match restarts {
-            true => drop(queue.node.crash(false, false)),
-            false => queue.node.machine.clock_changed(queue.node.now),
+        if restarts {
+            drop(queue.node.crash(false, false))
+        } else {
+            queue.node.machine.clock_changed(queue.node.now)
         }
         assert_eq!(queue.node.drain(Q), [0_u64; 0]);
         assert_eq!(queue.wait(), 6000, "restarts: {restarts}");

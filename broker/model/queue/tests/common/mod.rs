@@ -599,9 +599,10 @@ impl Node {
             .admit(&mut builder, self.now, &*self.store, &mut effects);
         let is_durable = builder.is_durable();
         let entry = builder.finish(Some(self.gauge.clone()));
-        let location = match is_durable {
-            true => self.write(&entry),
-            false => Location::NONE,
+        let location = if is_durable {
+            self.write(&entry)
+        } else {
+            Location::NONE
         };
         self.machine
             .apply(&entry, location, self.now, &*self.store, &mut effects)

@@ -281,9 +281,12 @@ impl Model {
             }
             let due = fronts.into_iter().find(|(_, seq)| {
                 let deadline = self.deadline(&self.msgs[seq]);
-                deadline.is_some_and(|at| match strictly {
-                    true => at < now && *seq < fresh,
-                    false => at <= now,
+                deadline.is_some_and(|at| {
+                    if strictly {
+                        at < now && *seq < fresh
+                    } else {
+                        at <= now
+                    }
                 })
             });
             match due {

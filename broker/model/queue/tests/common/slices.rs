@@ -197,9 +197,12 @@ fn large_requeue_runs_in_slices_and_keeps_the_order() {
         assert_eq!(link.take().len(), COUNT as usize);
         let (first, count) = (1, COUNT);
         let range = [UnackedRange { slot, first, count }];
-        node.call(|m, now, s, e| match is_released {
-            true => m.release(Q, slot, now, s, e),
-            false => m.settle(Q, &range, Settle::Requeue, now, s, e),
+        node.call(|m, now, s, e| {
+            if is_released {
+                m.release(Q, slot, now, s, e)
+            } else {
+                m.settle(Q, &range, Settle::Requeue, now, s, e)
+            }
         });
         if is_released {
             attach(&mut node, spec(&link, 2));

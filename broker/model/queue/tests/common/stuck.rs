@@ -346,9 +346,10 @@ fn each_target_gets_its_letters_once_and_in_order() {
                     (false, false) => got.push(id),
                 }
             }
-            match obstacles.is_empty() {
-                true => sender.arrive(),
-                false => stick(&mut sender, obstacles, Progress::default()),
+            if obstacles.is_empty() {
+                sender.arrive()
+            } else {
+                stick(&mut sender, obstacles, Progress::default())
             }
         }
         assert_eq!(sender.arrived.len(), 120, "period {period}");

@@ -48,14 +48,15 @@ fn random_broker(kind: Kind, rng: &mut Rng) -> Broker {
         rng.once_in(3)
             .then(|| Rate::per_second([0.2, 2.0][rng.below(2)]))
     };
-    let mut rules = match rng.once_in(2) {
-        true => Rules::default(),
-        false => by_routing_key(|keys| {
+    let mut rules = if rng.once_in(2) {
+        Rules::default()
+    } else {
+        by_routing_key(|keys| {
             keys.concurrency = [None, Some(1), Some(2)][rng.below(3)];
             keys.rate = rate(rng);
             // Keys that get their tokens in the same millisecond have no defined order.
             keys.is_fair = keys.rate.is_none() && rng.once_in(2);
-        }),
+        })
     };
     rules.rate = rate(rng);
     // For 10 s a new leader spares the messages that wait for their keys or a rate, so TTLs and
@@ -203,13 +204,14 @@ fn overtaken_backlog_is_not_flagged() {
         .into_iter()
         .flat_map(|kind| [(kind, false), (kind, true)])
     {
-        let mut broker = match has_keys {
-            true => Broker::new(
+        let mut broker = if has_keys {
+            Broker::new(
                 kind,
                 durable(),
                 by_routing_key(|keys| keys.concurrency = Some(1)),
-            ),
-            false => Broker::new(kind, with_priorities(), Rules::default()),
+            )
+        } else {
+            Broker::new(kind, with_priorities(), Rules::default())
         };
         for at in 0..1000 {
             broker.publish(at as u8 % 2, at as u8 % 2, None);

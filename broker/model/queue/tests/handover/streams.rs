@@ -8,7 +8,7 @@ use leveret_queue::{
     BatchBuilder, EntryBuilder, Location, Predecessor, SessionId, Settings, Start, StreamAnswer,
     StreamQuery, select_queues,
 };
-use leveret_stream_codec::{Batch, Compression, Entry, NewChunk, Published};
+use leveret_stream_codec::{Compression, Entry, NewChunk, Published, SubEntryBatch};
 
 use super::KINDS;
 use super::broker::{Broker, Kind, Q};
@@ -69,7 +69,7 @@ fn add_chunk(entry: &mut EntryBuilder, name: &str, publishes: &[NamedPublish]) {
         let messages = vec![b"body"; publish.messages as usize];
         let entry = match publish.messages {
             1 => Entry::Message(b"body"),
-            _ => Entry::Batch(Batch::pack(Compression::LZ4, messages, buffer).unwrap()),
+            _ => Entry::Batch(SubEntryBatch::pack(Compression::LZ4, messages, buffer).unwrap()),
         };
         chunk.push(Published {
             id: publish.id,

@@ -276,10 +276,10 @@ impl World {
                 if refused && passes_on != taken.contains(&queue) {
                     return Err(format!("message {id}: passed on is not {passes_on}"));
                 }
-                match refused {
-                    true if !passes_on => continue,
-                    true => {}
-                    false => *state = (state.0 + 1, state.1 + body),
+                if !refused {
+                    *state = (state.0 + 1, state.1 + body);
+                } else if !passes_on {
+                    continue;
                 }
                 let (_, seq) = next.iter_mut().find(|(q, _)| *q == queue).expect("a slot");
                 if *seq <= model.last_seq {
@@ -355,9 +355,12 @@ impl World {
         if model.settings.delivery_limit.is_none() {
             return Vec::new();
         }
-        let has_left = |seq: &Seq| match model.settings.dead_letter {
-            true => letters.is_some_and(|all| all.contains(&(*seq, DeadReason::DeliveryLimit))),
-            false => !naive_live(&self.node.log)[&id].contains_key(seq),
+        let has_left = |seq: &Seq| {
+            if model.settings.dead_letter {
+                letters.is_some_and(|all| all.contains(&(*seq, DeadReason::DeliveryLimit)))
+            } else {
+                !naive_live(&self.node.log)[&id].contains_key(seq)
+            }
         };
         let over = model.msgs.keys().filter(|seq| model.is_over_limit(**seq));
         over.copied().filter(has_left).collect()

@@ -101,12 +101,13 @@ impl Topology {
         }
         let user = actor.user;
         let known = self.users.contains_key(user) && entry.permissions.contains_key(user);
-        match known || user == INTERNAL_USER {
-            true => Ok(()),
-            false => Err(Refusal::new(
+        if known || user == INTERNAL_USER {
+            Ok(())
+        } else {
+            Err(Refusal::new(
                 ReplyCode::NotAllowed,
                 format!("access to vhost '{vhost}' refused for user '{user}'"),
-            )),
+            ))
         }
     }
 
@@ -143,12 +144,13 @@ impl Topology {
         permission: Permission,
     ) -> Result<(), Refusal> {
         // Permissions refer to the default exchange as `amq.default`.
-        let resource = match resource == Resource::exchange(resource.vhost, "") {
-            true => Resource {
+        let resource = if resource == Resource::exchange(resource.vhost, "") {
+            Resource {
                 name: "amq.default",
                 ..resource
-            },
-            false => resource,
+            }
+        } else {
+            resource
         };
         let request = AccessRequest::Resource(resource, permission);
         if let Some(decided) = external::check(actor, request) {
@@ -163,13 +165,12 @@ impl Topology {
             Permission::Write => &permissions.write,
             Permission::Read => &permissions.read,
         });
-        match pattern.is_some_and(|pattern| pattern.is_match(resource.name)) {
-            true => Ok(()),
-            false => {
-                let access = crate::wording::access(permission);
-                let text = format!("{access} to {resource} refused for user '{}'", actor.user);
-                Err(Refusal::access(text))
-            }
+        if pattern.is_some_and(|pattern| pattern.is_match(resource.name)) {
+            Ok(())
+        } else {
+            let access = crate::wording::access(permission);
+            let text = format!("{access} to {resource} refused for user '{}'", actor.user);
+            Err(Refusal::access(text))
         }
     }
 
@@ -213,15 +214,16 @@ impl Topology {
         let own = [("vhost", vhost.name.as_str()), ("username", actor.user)];
         let variables = [&own, actor.variables].concat();
         let key = String::from_utf8_lossy(key);
-        match pattern.is_match(&key, &variables, permission == Permission::Read) {
-            true => Ok(()),
-            false => Err(Refusal::access(format!(
+        if pattern.is_match(&key, &variables, permission == Permission::Read) {
+            Ok(())
+        } else {
+            Err(Refusal::access(format!(
                 "{} to topic '{key}' in exchange '{}' in vhost '{}' refused for user '{}'",
                 crate::wording::access(permission),
                 exchange.name,
                 vhost.name,
                 actor.user
-            ))),
+            )))
         }
     }
 

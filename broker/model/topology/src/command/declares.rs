@@ -37,9 +37,10 @@ pub struct DelayChoices {
 impl DeclareQueue {
     /// The choice of initial replicas on a node with this `default`. A restored queue keeps its own.
     pub fn initial_replicas(&self, default: Option<u8>) -> Option<u8> {
-        match self.is_restored() {
-            true => self.choices.given.as_ref()?.initial_replicas,
-            false => default,
+        if self.is_restored() {
+            self.choices.given.as_ref()?.initial_replicas
+        } else {
+            default
         }
     }
 
@@ -57,9 +58,10 @@ impl DeclareQueue {
 
     /// Chooses the rules of RabbitMQ 4.3 if they are the `default`. A restored queue keeps its own.
     pub fn choose_rabbitmq_43(&mut self, default: QuorumRules) {
-        self.choices.rabbitmq_43 = match self.is_restored() {
-            true => self.restores_rabbitmq_43(),
-            false => default == QuorumRules::RabbitMq43,
+        self.choices.rabbitmq_43 = if self.is_restored() {
+            self.restores_rabbitmq_43()
+        } else {
+            default == QuorumRules::RabbitMq43
         };
     }
 }

@@ -204,9 +204,10 @@ impl Command {
 
     /// The command that pauses or resumes a queue's deliveries.
     pub fn set_paused(queue: QueueId, is_paused: bool) -> Command {
-        match is_paused {
-            true => Command::PauseQueue(queue),
-            false => Command::ResumeQueue(queue),
+        if is_paused {
+            Command::PauseQueue(queue)
+        } else {
+            Command::ResumeQueue(queue)
         }
     }
 

@@ -126,9 +126,12 @@ impl ImportStep {
         let Command::SetPolicy(set) = &self.command else {
             return false;
         };
-        let current = topology.vhost(&set.vhost).and_then(|v| match set.operator {
-            true => v.operator_policies.get(&set.name),
-            false => v.policies.get(&set.name),
+        let current = topology.vhost(&set.vhost).and_then(|v| {
+            if set.operator {
+                v.operator_policies.get(&set.name)
+            } else {
+                v.policies.get(&set.name)
+            }
         });
         current.is_some_and(|policy| {
             policy.pattern.source() == set.pattern

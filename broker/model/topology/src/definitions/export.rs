@@ -150,9 +150,12 @@ fn items<T: Send + Sync + 'static>(
     names_vhost: bool,
 ) -> Items {
     Box::new(by_vhost.into_iter().flat_map(move |(vhost, objects)| {
-        objects.into_iter().map(move |object| match names_vhost {
-            true => render(&vhost, &object),
-            false => without_vhost(render(&vhost, &object)),
+        objects.into_iter().map(move |object| {
+            if names_vhost {
+                render(&vhost, &object)
+            } else {
+                without_vhost(render(&vhost, &object))
+            }
         })
     }))
 }

@@ -142,11 +142,12 @@ pub(crate) fn routing_type(declare: &DeclareExchange) -> Result<ExchangeType, Re
 
 /// Checks the name of a new delayed exchange.
 pub(crate) fn check_name(exchange: Resource<'_>) -> Result<(), Refusal> {
-    match exchange.name.len() <= NAME_BYTES_MAX {
-        true => Ok(()),
-        false => Err(Refusal::precondition(format!(
+    if exchange.name.len() <= NAME_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(Refusal::precondition(format!(
             "the name of a delayed exchange may have at most {NAME_BYTES_MAX} bytes"
-        ))),
+        )))
     }
 }
 

@@ -61,9 +61,10 @@ impl Topology {
             delays_returned,
             min_ms,
             max_ms: delay_ms(DELAYED_RETRY_MAX).unwrap_or_else(|| {
-                match self.dispatch(queue).is_backoff_exponential {
-                    true => min_ms.max(EXPONENTIAL_MAX_MS),
-                    false => min_ms,
+                if self.dispatch(queue).is_backoff_exponential {
+                    min_ms.max(EXPONENTIAL_MAX_MS)
+                } else {
+                    min_ms
                 }
             }),
         })

@@ -161,17 +161,18 @@ pub fn check_consumer_of(
     arguments: &FieldTable,
 ) -> Result<(), Refusal> {
     let is_stream = kind == QueueType::Stream;
-    let checks: &[(&str, Check)] = match is_stream {
-        true => &[
+    let checks: &[(&str, Check)] = if is_stream {
+        &[
             ("x-stream-offset", stream_offset),
             ("x-stream-filter", filter_values),
             ("x-consumer-timeout", milliseconds),
-        ],
-        false => &[
+        ]
+    } else {
+        &[
             ("x-priority", |value| number(value).map(drop)),
             ("x-cancel-on-ha-failover", boolean),
             ("x-consumer-timeout", milliseconds),
-        ],
+        ]
     };
     for (name, check) in checks {
         if let Some(value) = arguments.get(name) {
@@ -184,9 +185,10 @@ pub fn check_consumer_of(
             return Err(invalid(name, resource, "selectors are not supported"));
         }
     }
-    let misplaced: &[&[u8]] = match is_stream {
-        true => &[b"x-priority", b"x-cancel-on-ha-failover"],
-        false => &[b"x-stream-offset", b"x-stream-filter"],
+    let misplaced: &[&[u8]] = if is_stream {
+        &[b"x-priority", b"x-cancel-on-ha-failover"]
+    } else {
+        &[b"x-stream-offset", b"x-stream-filter"]
     };
     for (name, _) in arguments {
         if misplaced.contains(&name.as_bytes()) {
@@ -269,17 +271,16 @@ fn stream_offset(value: &FieldValue) -> Result<(), String> {
         FieldValue::Timestamp(_) => true,
         value => value.as_integer().is_some() || value.as_text().is_some_and(known),
     };
-    match is_valid {
-        true => Ok(()),
-        false => {
-            let term = match value.as_longstr() {
-                Some(octets) => term::binary(octets),
-                None => value.to_term(),
-            };
-            Err(format!(
-                "{{invalid_stream_offset_arg,{{{},{term}}}}}",
-                value.type_name()
-            ))
-        }
+    if is_valid {
+        Ok(())
+    } else {
+        let term = match value.as_longstr() {
+            Some(octets) => term::binary(octets),
+            None => value.to_term(),
+        };
+        Err(format!(
+            "{{invalid_stream_offset_arg,{{{},{term}}}}}",
+            value.type_name()
+        ))
     }
 }

@@ -196,8 +196,9 @@ fn check_weight(key: &[u8]) -> Result<(), Refusal> {
         return Ok(());
     }
     let is_number = std::str::from_utf8(key).is_ok_and(|text| text.parse::<i128>().is_ok());
-    Err(Refusal::precondition(match is_number {
-        true => "The binding key must be greater than 0".to_owned(),
-        false => format!("The binding key must be an integer: {}", term::binary(key)),
+    Err(Refusal::precondition(if is_number {
+        "The binding key must be greater than 0".to_owned()
+    } else {
+        format!("The binding key must be an integer: {}", term::binary(key))
     }))
 }

@@ -249,11 +249,12 @@ pub(crate) fn exchange_type(name: &str) -> Result<ExchangeType, Refusal> {
 /// # Errors
 /// 403 ACCESS_REFUSED if the name is empty.
 pub fn check_not_default(exchange: &str) -> Result<(), Refusal> {
-    match exchange.is_empty() {
-        false => Ok(()),
-        true => Err(Refusal::access(
+    if !exchange.is_empty() {
+        Ok(())
+    } else {
+        Err(Refusal::access(
             "operation not permitted on the default exchange",
-        )),
+        ))
     }
 }
 

@@ -22,7 +22,7 @@ impl Topology {
             return outcome;
         };
         if !self.nodes.is_empty() {
-            self.wish_durable_group(index, &queue, base);
+            self.request_durable_group(index, &queue, base);
             outcome.changed = true;
         } else if let Some(vhost) = self.vhosts.get_mut(&queue.vhost) {
             let after = vhost.as_durable(&queue);

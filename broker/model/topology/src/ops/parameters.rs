@@ -121,11 +121,12 @@ fn changed() -> Outcome {
 }
 
 fn check_depth(value: &Value) -> Result<(), Refusal> {
-    match is_deeper(value, DEPTH_MAX) {
-        true => Err(validation_failed(&format!(
+    if is_deeper(value, DEPTH_MAX) {
+        Err(validation_failed(&format!(
             "value nested deeper than {DEPTH_MAX} levels"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

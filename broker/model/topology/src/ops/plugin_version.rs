@@ -80,9 +80,10 @@ impl Topology {
     /// Refuses a command that the replicas of earlier releases refuse, because such a release may
     /// propose it unchecked. A standalone node has no version in its metadata.
     pub(super) fn check_plugin_version(&self, command: &Command) -> Result<(), Refusal> {
-        match self.nodes.is_empty() {
-            true => Ok(()),
-            false => command.check_plugin_version(self.cluster_version()),
+        if self.nodes.is_empty() {
+            Ok(())
+        } else {
+            command.check_plugin_version(self.cluster_version())
         }
     }
 }

@@ -66,9 +66,10 @@ impl Topology {
 
     pub(super) fn apply_set_policy(&mut self, set: &SetPolicy) -> Result<Outcome, Refusal> {
         // A standalone node has no version in its metadata.
-        let version = match self.nodes.is_empty() {
-            true => ClusterFeature::ManyPolicies.since(),
-            false => self.cluster_version(),
+        let version = if self.nodes.is_empty() {
+            ClusterFeature::ManyPolicies.since()
+        } else {
+            self.cluster_version()
         };
         self.check_policy_count(set, 0, version)?;
         let vhost = self
@@ -261,9 +262,10 @@ impl<'a> PolicyChange<'a> {
         operator: Option<&Name>,
         matches: impl Fn(&Policy) -> bool,
     ) -> Option<Effective<'a>> {
-        let (current, other) = match self.is_operator {
-            true => (operator, policy),
-            false => (policy, operator),
+        let (current, other) = if self.is_operator {
+            (operator, policy)
+        } else {
+            (policy, operator)
         };
         let winner = if current == Some(self.name) {
             let kept = self
@@ -279,9 +281,10 @@ impl<'a> PolicyChange<'a> {
             Some(changed)
         };
         let other = other.and_then(|name| self.others.get(name));
-        let (policy, operator) = match self.is_operator {
-            true => (other, winner),
-            false => (winner, other),
+        let (policy, operator) = if self.is_operator {
+            (other, winner)
+        } else {
+            (winner, other)
         };
         Some(Effective {
             policy,
@@ -322,9 +325,10 @@ impl VHost {
     }
 
     fn policies_mut(&mut self, operator: bool) -> &mut PolicySet {
-        match operator {
-            true => &mut self.operator_policies,
-            false => &mut self.policies,
+        if operator {
+            &mut self.operator_policies
+        } else {
+            &mut self.policies
         }
     }
 
@@ -445,9 +449,10 @@ impl VHost {
     ) {
         let (name, is_operator, previous) =
             (&update.name, update.is_operator, update.previous.as_deref());
-        let (rivals, others) = match is_operator {
-            true => (&self.operator_policies, &self.policies),
-            false => (&self.policies, &self.operator_policies),
+        let (rivals, others) = if is_operator {
+            (&self.operator_policies, &self.policies)
+        } else {
+            (&self.policies, &self.operator_policies)
         };
         let policy = rivals.get(name);
         // A queue's record does not hold these keys, so an equal record hides their change.

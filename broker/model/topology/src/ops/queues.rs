@@ -281,9 +281,10 @@ impl VHost {
             partial_policies,
             settings: self.share_settings(settings),
         };
-        let group = match queue.mirrored {
-            true => declare.placement.mirrored,
-            false => declare.placement.local,
+        let group = if queue.mirrored {
+            declare.placement.mirrored
+        } else {
+            declare.placement.local
         };
         QueueInfo { group, ..queue }
     }
@@ -340,12 +341,11 @@ pub(crate) fn is_mirrored(
 /// Refuses names with the reserved prefix `amq.`.
 pub(super) fn check_reserved(resource: Resource<'_>) -> Result<(), Refusal> {
     let Resource { kind, name, .. } = resource;
-    match name.starts_with("amq.") {
-        false => Ok(()),
-        true => {
-            let text = format!("{kind} name '{name}' contains reserved prefix 'amq.*'");
-            Err(Refusal::access(text))
-        }
+    if !name.starts_with("amq.") {
+        Ok(())
+    } else {
+        let text = format!("{kind} name '{name}' contains reserved prefix 'amq.*'");
+        Err(Refusal::access(text))
     }
 }
 

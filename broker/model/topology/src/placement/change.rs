@@ -209,9 +209,10 @@ impl Topology {
     }
 
     fn check_known(&self, node: u64) -> Result<(), Refusal> {
-        match self.nodes.contains_key(&node) {
-            true => Ok(()),
-            false => Err(Refusal::precondition(format!("node {node} is no member"))),
+        if self.nodes.contains_key(&node) {
+            Ok(())
+        } else {
+            Err(Refusal::precondition(format!("node {node} is no member")))
         }
     }
 

@@ -320,11 +320,11 @@ impl Applying<'_> {
         } else {
             // Imported definitions have the queues of sessions, and nothing else of them.
             for (queue, _) in &new.queues {
-                match is_clean {
-                    true => self
-                        .vhost
-                        .end_queue(queue, self.ending_version, &mut self.outcome),
-                    false => new.is_resumed |= self.vhost.queues.get(queue).is_some(),
+                if is_clean {
+                    self.vhost
+                        .end_queue(queue, self.ending_version, &mut self.outcome)
+                } else {
+                    new.is_resumed |= self.vhost.queues.get(queue).is_some()
                 }
             }
         }

@@ -87,12 +87,13 @@ impl<R: Read> Frames<R> {
         let mut input = self.input.by_ref().take(count as u64);
         let read = input.read_to_end(&mut self.payload);
         self.length += read.map_err(FormatError::Io)? as u64;
-        match self.payload.len() == count {
-            true => Ok(()),
-            false => Err(FormatError::Truncated {
+        if self.payload.len() == count {
+            Ok(())
+        } else {
+            Err(FormatError::Truncated {
                 at: self.at,
                 length: self.length,
-            }),
+            })
         }
     }
 
@@ -135,9 +136,10 @@ impl<R: Read> Frames<R> {
         self.read(length + 4)?;
         let expected = self.pop_u32();
         self.checksum = crc32c::crc32c_append(self.checksum, &self.payload);
-        match self.checksum == expected {
-            true => Ok(kind),
-            false => Err(self.damaged("its checksum is wrong")),
+        if self.checksum == expected {
+            Ok(kind)
+        } else {
+            Err(self.damaged("its checksum is wrong"))
         }
     }
 

@@ -105,12 +105,11 @@ pub(super) fn entries(
                     .unwrap_or(0),
                 time_ms: sharing.time_ms,
             };
-            let message = match sharing.is_delayed {
-                true => {
-                    let due_ms = record.time_ms.saturating_add(sharing.ttl_ms.unwrap_or(0));
-                    message.delayed(due_ms.saturating_sub(now_ms), now_ms)
-                }
-                false => message,
+            let message = if sharing.is_delayed {
+                let due_ms = record.time_ms.saturating_add(sharing.ttl_ms.unwrap_or(0));
+                message.delayed(due_ms.saturating_sub(now_ms), now_ms)
+            } else {
+                message
             };
             let add_keys = |entry: &mut EntryBuilder| {
                 for &(queue, position) in &positions {
@@ -214,9 +213,10 @@ fn copies(
         let from = overhead_from.get(place.queue as usize).copied().flatten();
         let sharing = Sharing {
             counts_overhead: from.is_some_and(|from| place.position >= from),
-            state: match would_drop || queue.kind == QueueType::Stream {
-                true => MessageState::default(),
-                false => place.state,
+            state: if would_drop || queue.kind == QueueType::Stream {
+                MessageState::default()
+            } else {
+                place.state
             },
             stranded: (would_drop && queue.delayed_exchange().is_none())
                 .then_some((queue.id.0, place.state)),

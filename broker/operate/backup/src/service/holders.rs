@@ -139,9 +139,10 @@ impl Holder {
             }
             for (holder, groups) in plan {
                 captured.extend(groups.iter().copied());
-                holders.push(match holder == own {
-                    true => Holder::Local(Part::start(node, &groups)?),
-                    false => Holder::start_on(peers, holder, groups, lease)?,
+                holders.push(if holder == own {
+                    Holder::Local(Part::start(node, &groups)?)
+                } else {
+                    Holder::start_on(peers, holder, groups, lease)?
                 });
             }
         }

@@ -98,9 +98,10 @@ pub(super) fn skip_lost_offsets(node: &Node, queues: &[Arc<QueueInfo>]) -> Resul
 }
 
 fn fill(node: &Node, entries: Vec<(u32, EntryBuilder)>) -> Result<(), Failure> {
-    match node.backup().fill(entries).map_err(temporary)? {
-        true => Ok(()),
-        false => Err(temporary("a queue refused its state: the disk is full")),
+    if node.backup().fill(entries).map_err(temporary)? {
+        Ok(())
+    } else {
+        Err(temporary("a queue refused its state: the disk is full"))
     }
 }
 

@@ -427,9 +427,10 @@ impl Restore<'_> {
                 .topology()
                 .exchange(&binding.vhost, &binding.source)
                 .is_some();
-            match exists {
-                true => target::apply(self.node, &Command::Bind(binding))?,
-                false => missing.push(binding.source.to_string()),
+            if exists {
+                target::apply(self.node, &Command::Bind(binding))?
+            } else {
+                missing.push(binding.source.to_string())
             }
         }
         missing.dedup();

@@ -303,9 +303,10 @@ impl Messages {
     ) {
         let first = positions.first().and_then(|at| self.numbers.get(&at.queue));
         // A delayed message is due at the sum of its record's time and its remaining time.
-        let time_ms = match first.is_some_and(|queue| queue.is_delay_queue) {
-            true => self.created_ms,
-            false => message.time_ms(),
+        let time_ms = if first.is_some_and(|queue| queue.is_delay_queue) {
+            self.created_ms
+        } else {
+            message.time_ms()
         };
         let place = |at: &Position| {
             let queue = self.numbers.get_mut(&at.queue)?;

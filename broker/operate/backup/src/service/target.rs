@@ -286,11 +286,12 @@ fn without_replaced_retained(node: &Node, mut command: Command) -> Command {
 }
 
 fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {
-    match phase(command) == Some(expected) {
-        true => Ok(()),
-        false => Err(refused(
+    if phase(command) == Some(expected) {
+        Ok(())
+    } else {
+        Err(refused(
             "the request has a command that is not a definition",
-        )),
+        ))
     }
 }
 
@@ -389,12 +390,13 @@ pub(super) fn write(
     let entries = batch::entries(&data, queues, overhead_from, node, appends, source);
     drop(data);
     let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
-    match node.backup().fill(entries).map_err(temporary)? {
-        true => Ok(()),
-        false => Err(temporary(
+    if node.backup().fill(entries).map_err(temporary)? {
+        Ok(())
+    } else {
+        Err(temporary(
             "a queue refused messages: the disk is full, or the queue has changed since its \
-             messages were counted. If a stream makes no progress, delete it before you resume",
-        )),
+         messages were counted. If a stream makes no progress, delete it before you resume",
+        ))
     }
 }
 

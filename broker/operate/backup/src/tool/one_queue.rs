@@ -113,13 +113,10 @@ pub(super) fn run(
         }
         Ok(())
     });
-    filled.map_err(|failure| match has_begun {
-        true => with_note(
-            failure,
-            "The restore is unfinished. Run the same command again to resume it, but without --start-over.",
-        ),
-        false => failure,
-    })?;
+    filled.map_err(|failure| if has_begun { with_note(
+        failure,
+        "The restore is unfinished. Run the same command again to resume it, but without --start-over.",
+    ) } else { failure })?;
     restore.finish(&contents, progress)
 }
 

@@ -79,7 +79,7 @@ pub(super) fn send_messages(
     if *reader.start() != contents.start {
         return Err(input.invalid("has changed since it was verified"));
     }
-    let mut batch = Batch::default();
+    let mut batch = RestoreBatch::default();
     while let Some(record) = reader.next().map_err(|error| input.invalid(error))? {
         if let Record::Note(number, note) = &record
             && let Some(Some(queue)) = contents.queues.get(*number as usize)
@@ -123,7 +123,7 @@ pub(super) fn send_messages(
 
 /// The messages of one [`Target::write`].
 #[derive(Default)]
-struct Batch {
+struct RestoreBatch {
     queues: Vec<QueueName>,
     /// The value in the record of each of `queues`.
     overhead_from: Vec<Option<u64>>,
@@ -136,7 +136,7 @@ struct Batch {
     chunk_messages: usize,
 }
 
-impl Batch {
+impl RestoreBatch {
     /// `done` counts the messages up to the end of this batch.
     fn send(self, target: &impl Target, done: u64) -> Result<(), Failure> {
         let mut parts = self.data.chunks(PART_BYTES);

@@ -88,9 +88,12 @@ pub(super) const USERS: &[Command] = &[
         .switches(&[flag("global"), text("user")])
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly])
-        .banner_by(|request| match request.flag("global") {
-            true => "Listing limits for all users ...",
-            false => "Listing limits for user \"{user=guest}\" ...",
+        .banner_by(|request| {
+            if request.flag("global") {
+                "Listing limits for all users ..."
+            } else {
+                "Listing limits for user \"{user=guest}\" ..."
+            }
         }),
     command("set_user_limits")
         .about("Sets limits of a user")
@@ -102,9 +105,12 @@ pub(super) const USERS: &[Command] = &[
         .about("Clears limits of a user")
         .usage("<username> <limit_type> | all")
         .args(2, 2)
-        .banner_by(|request| match request.arg(1) == Some("all") {
-            true => "Clearing all limits for user \"{0}\" ...",
-            false => "Clearing \"{1}\" limit for user \"{0}\" ...",
+        .banner_by(|request| {
+            if request.arg(1) == Some("all") {
+                "Clearing all limits for user \"{0}\" ..."
+            } else {
+                "Clearing \"{1}\" limit for user \"{0}\" ..."
+            }
         }),
     command("list_node_auth_attempt_stats")
         .about("Lists the node's counts of attempted and failed logins")
@@ -192,11 +198,12 @@ pub(super) const PERMISSIONS: &[Command] = &[
         .usage("[--vhost <vhost>] <username> [<exchange>]")
         .args(1, 2)
         .properties(&[JsonErrors])
-        .banner_by(|request| match request.args.len() > 1 {
-            true => {
+        .banner_by(|request| {
+            if request.args.len() > 1 {
                 "Clearing topic permissions on \"{1}\" for user \"{0}\" in vhost \"{vhost}\" ..."
+            } else {
+                "Clearing topic permissions for user \"{0}\" in vhost \"{vhost}\" ..."
             }
-            false => "Clearing topic permissions for user \"{0}\" in vhost \"{vhost}\" ...",
         }),
 ];
 
@@ -248,9 +255,12 @@ pub(super) const VHOSTS: &[Command] = &[
         .switches(&[flag("global")])
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, OfVhost])
-        .banner_by(|request| match request.flag("global") {
-            true => "Listing limits for all vhosts ...",
-            false => "Listing limits for vhost \"{vhost}\" ...",
+        .banner_by(|request| {
+            if request.flag("global") {
+                "Listing limits for all vhosts ..."
+            } else {
+                "Listing limits for vhost \"{vhost}\" ..."
+            }
         }),
     command("set_vhost_limits")
         .about("Sets the limits of a virtual host")

@@ -62,18 +62,24 @@ pub(super) const NODE: &[Command] = &[
         .about("Sets the free disk space below which publishers are blocked")
         .usage("<disk_limit> | mem_relative <fraction>")
         .args(1, 2)
-        .banner_by(|request| match request.arg(0) == Some("mem_relative") {
-            true => "Setting disk free limit on {node} to {1} times the total RAM ...",
-            false => "Setting disk free limit on {node} to {0} bytes ...",
+        .banner_by(|request| {
+            if request.arg(0) == Some("mem_relative") {
+                "Setting disk free limit on {node} to {1} times the total RAM ..."
+            } else {
+                "Setting disk free limit on {node} to {0} bytes ..."
+            }
         })
         .examples(&["2GB"]),
     command("set_vm_memory_high_watermark")
         .about("Sets the memory use above which publishers are blocked")
         .usage("<fraction> | absolute <value>")
         .args(1, 2)
-        .banner_by(|request| match request.arg(0) == Some("absolute") {
-            true => "Setting memory threshold on {node} to {1} bytes ...",
-            false => "Setting memory threshold on {node} to {0} ...",
+        .banner_by(|request| {
+            if request.arg(0) == Some("absolute") {
+                "Setting memory threshold on {node} to {1} bytes ..."
+            } else {
+                "Setting memory threshold on {node} to {0} ..."
+            }
         })
         .examples(&["0.6", "absolute 4GB"]),
 ];
@@ -229,9 +235,12 @@ pub(super) const MAINTENANCE: &[Command] = &[
         // Accepted and ignored: no flag is experimental.
         .switches(&[flag("experimental"), flag("opt-in")])
         .properties(&[WhileStarting])
-        .banner_by(|request| match request.arg(0) == Some("all") {
-            true => "Enabling all feature flags ...",
-            false => "Enabling feature flag \"{0}\" ...",
+        .banner_by(|request| {
+            if request.arg(0) == Some("all") {
+                "Enabling all feature flags ..."
+            } else {
+                "Enabling feature flag \"{0}\" ..."
+            }
         }),
     command("scrub")
         .about("Verifies all data of the node now, and repairs or sets aside what is damaged")

@@ -97,9 +97,12 @@ pub(super) const PARAMETERS: &[Command] = &[
         .args(1, 1)
         .switches(&[text("format"), flag("secrets")])
         .validate(validate::output_folder)
-        .banner_by(|request| match request.arg(0) != Some("-") {
-            true => "Exporting definitions in JSON to a file at \"{0}\" ...",
-            false => "",
+        .banner_by(|request| {
+            if request.arg(0) != Some("-") {
+                "Exporting definitions in JSON to a file at \"{0}\" ..."
+            } else {
+                ""
+            }
         })
         .examples(&["definitions.json"]),
     command("import_definitions")
@@ -107,12 +110,13 @@ pub(super) const PARAMETERS: &[Command] = &[
         .usage("<file_path | \"-\"> [--format <json>] [--timeout <timeout>]")
         .args(0, 1)
         .switches(&[text("format"), flag("skip-if-unchanged")])
-        .banner_by(
-            |request| match matches!(request.arg(0), None | Some("" | "-")) {
-                true => "Importing definitions in JSON from standard input ...",
-                false => "Importing definitions in JSON from a file at \"{0}\" ...",
-            },
-        )
+        .banner_by(|request| {
+            if matches!(request.arg(0), None | Some("" | "-")) {
+                "Importing definitions in JSON from standard input ..."
+            } else {
+                "Importing definitions in JSON from a file at \"{0}\" ..."
+            }
+        })
         .examples(&["definitions.json"]),
     command("list_parameters")
         .about("Lists the runtime parameters of a virtual host")

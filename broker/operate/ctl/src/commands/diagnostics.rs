@@ -38,9 +38,12 @@ pub(super) const LOGS: &[Command] = &[
         .switches(&[integer("duration").short('d')])
         .tools(&[Diagnostics])
         .properties(&[ReadOnly, WhileStarting])
-        .banner_by(|request| match request.flag("duration") {
-            true => "Streaming logs from node {node} for {duration=} seconds ...",
-            false => "Streaming logs from node {node} ...",
+        .banner_by(|request| {
+            if request.flag("duration") {
+                "Streaming logs from node {node} for {duration=} seconds ..."
+            } else {
+                "Streaming logs from node {node} ..."
+            }
         }),
     command("set_log_level")
         .about("Sets the log level until a restart: debug, info, warning, error, critical or none")
@@ -142,9 +145,10 @@ pub(super) const ENVIRONMENT: &[Command] = &[
         .validate(validate::address_family)
         .tools(&[Diagnostics])
         .properties(&[ReadOnly, WhileStarting])
-        .banner_by(|request| match request.flag("offline") {
-            true => "Resolving hostname {0} to {address-family=IPv4} addresses...",
-            false => {
+        .banner_by(|request| {
+            if request.flag("offline") {
+                "Resolving hostname {0} to {address-family=IPv4} addresses..."
+            } else {
                 "Asking node {node} to resolve hostname {0} to {address-family=IPv4} addresses..."
             }
         }),

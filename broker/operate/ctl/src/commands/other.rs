@@ -36,9 +36,12 @@ pub(super) const PLUGINS: &[Command] = &[
         .switches(PLUGIN_SWITCHES)
         .tools(&[Plugins])
         .properties(&[ReadOnly])
-        .banner_by(|request| match request.args.len() == 1 {
-            true => "Asking node {node} if plugin {0} is enabled...",
-            false => "Asking node {node} if plugins {0..} are enabled...",
+        .banner_by(|request| {
+            if request.args.len() == 1 {
+                "Asking node {node} if plugin {0} is enabled..."
+            } else {
+                "Asking node {node} if plugins {0..} are enabled..."
+            }
         }),
     command("enable")
         .about("Enables built-in plugins, and opens their ports")
@@ -109,9 +112,12 @@ pub(super) const OTHER: &[Command] = &[
         .columns(columns::DEPRECATED_FEATURES)
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, NoBlankLine])
-        .banner_by(|request| match request.flag("used") {
-            true => "Listing deprecated features in use ...",
-            false => "Listing deprecated features ...",
+        .banner_by(|request| {
+            if request.flag("used") {
+                "Listing deprecated features in use ..."
+            } else {
+                "Listing deprecated features ..."
+            }
         }),
     command("reclaim_quorum_memory")
         .about("Does nothing: memory is reclaimed automatically")

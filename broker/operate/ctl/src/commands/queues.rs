@@ -202,9 +202,12 @@ pub(super) const CONNECTIONS: &[Command] = &[
             integer("per-connection-delay"),
         ])
         .properties(&[ClusterWide])
-        .banner_by(|request| match request.flag("global") {
-            true => "Closing all connections to node {node} (global), reason: {0}...",
-            false => "Closing all connections in vhost {vhost}, reason: {0}...",
+        .banner_by(|request| {
+            if request.flag("global") {
+                "Closing all connections to node {node} (global), reason: {0}..."
+            } else {
+                "Closing all connections in vhost {vhost}, reason: {0}..."
+            }
         })
         .examples(&["-p nova 'planned maintenance'"]),
     command("close_all_user_connections")

@@ -74,9 +74,10 @@ fn pace(began: &mut Instant, messages: u64, rate: u64) {
 }
 
 fn check_not_interrupted() -> Result {
-    match is_interrupted() {
-        true => Err(Failure::plain(CANCELLED, "The command was cancelled.")),
-        false => Ok(()),
+    if is_interrupted() {
+        Err(Failure::plain(CANCELLED, "The command was cancelled."))
+    } else {
+        Ok(())
     }
 }
 

@@ -85,9 +85,10 @@ impl Tool<'_> {
         let (mut pause, mut has_cancelled) = (Duration::from_millis(5), false);
         while job["ended_at"].is_null() {
             if pause == POLL_INTERVAL_MAX {
-                let (activity, done, total) = match job["state"] == "checking" {
-                    true => ("Checking", "scanned", "total"),
-                    false => ("Done", "done", "matched"),
+                let (activity, done, total) = if job["state"] == "checking" {
+                    ("Checking", "scanned", "total")
+                } else {
+                    ("Done", "done", "matched")
                 };
                 self.progress
                     .update(activity, number(&job[done]), number(&job[total]));

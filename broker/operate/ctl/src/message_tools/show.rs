@@ -144,9 +144,10 @@ impl Tool<'_> {
         let (scanned, has_more) = self.pages("search", query, |tool, page, query| {
             for message in items(&page["messages"]) {
                 found += 1;
-                match tool.matches.get_flag("json") {
-                    true => tool.print(&format!("{message}\n"))?,
-                    false => tool.print(&describe(message))?,
+                if tool.matches.get_flag("json") {
+                    tool.print(&format!("{message}\n"))?
+                } else {
+                    tool.print(&describe(message))?
                 }
             }
             query["limit"] = limit.saturating_sub(found).into();

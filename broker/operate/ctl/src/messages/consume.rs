@@ -188,9 +188,10 @@ async fn next_delivery(client: &mut Client) -> Result<Delivery> {
 /// escaped to a terminal.
 fn write(body: &[u8], newline: bool) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    match out.is_terminal() {
-        true => out.write_all(printable(&String::from_utf8_lossy(body)).as_bytes())?,
-        false => out.write_all(body)?,
+    if out.is_terminal() {
+        out.write_all(printable(&String::from_utf8_lossy(body)).as_bytes())?
+    } else {
+        out.write_all(body)?
     }
     if newline {
         out.write_all(b"\n")?;

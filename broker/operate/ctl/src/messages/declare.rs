@@ -107,9 +107,10 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
             "Declared queue '{queue}': {messages}, {consumers}."
         ));
         if matches.contains_id("exchange") {
-            let routing_key = match matches.contains_id("routing-key") {
-                true => key,
-                false => queue.clone(),
+            let routing_key = if matches.contains_id("routing-key") {
+                key
+            } else {
+                queue.clone()
             };
             let line = format!("Bound it to exchange '{exchange}' with key '{routing_key}'.");
             let bind = QueueBind {

@@ -142,9 +142,10 @@ fn rejected(matches: &ArgMatches) -> String {
 
 fn unroutable(publish: &BasicPublish) -> String {
     let (exchange, key) = (&publish.exchange, &publish.routing_key);
-    match exchange.is_empty() {
-        true => format!("queue '{key}' does not exist; create it with `leveret declare`"),
-        false => format!("no queue is bound to exchange '{exchange}' for routing key '{key}'"),
+    if exchange.is_empty() {
+        format!("queue '{key}' does not exist; create it with `leveret declare`")
+    } else {
+        format!("no queue is bound to exchange '{exchange}' for routing key '{key}'")
     }
 }
 
@@ -215,9 +216,10 @@ fn bodies(matches: &ArgMatches) -> mpsc::Receiver<std::io::Result<Vec<u8>>> {
 fn read(input: &mut impl BufRead, one_line: bool) -> std::io::Result<Option<Vec<u8>>> {
     let mut input = input.take(MESSAGE_BYTES_MAX + 1);
     let mut body = Vec::new();
-    let bytes = match one_line {
-        true => input.read_until(b'\n', &mut body)?,
-        false => input.read_to_end(&mut body)?,
+    let bytes = if one_line {
+        input.read_until(b'\n', &mut body)?
+    } else {
+        input.read_to_end(&mut body)?
     };
     body.pop_if(|last| one_line && *last == b'\n');
     if body.len() as u64 > MESSAGE_BYTES_MAX {

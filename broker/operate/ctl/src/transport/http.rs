@@ -168,9 +168,10 @@ pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Fa
         .map(PathBuf::from)
         .or(options.ca_file);
     options.ca_file = ca.or_else(|| std::env::var_os(CA_VARIABLE).map(PathBuf::from));
-    let tls = match address.tls {
-        true => Some(Connector::load_blocking(&options).map_err(bad)?),
-        false => None,
+    let tls = if address.tls {
+        Some(Connector::load_blocking(&options).map_err(bad)?)
+    } else {
+        None
     };
     let server = Server {
         host: address.host,

@@ -56,9 +56,10 @@ impl LocalTarget {
         let node = invocation.option("node").map(str::to_owned);
         let is_leveret = tool == Tool::Leveret;
         let has_fallback = explicit.is_none() && (!is_leveret || node.is_some());
-        let environment = match has_fallback {
-            true => Some(Environment::read().map_err(|e| Failure::new(exit::DATA_ERROR, e))?),
-            false => None,
+        let environment = if has_fallback {
+            Some(Environment::read().map_err(|e| Failure::new(exit::DATA_ERROR, e))?)
+        } else {
+            None
         };
         let in_data = || std::env::var_os(DATA_VARIABLE).map(|dir| socket_in(Path::new(&dir)));
         let default_dirs = match &environment {

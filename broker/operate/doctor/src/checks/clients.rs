@@ -44,14 +44,17 @@ fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     let kind = Kind::PublishersBlocked;
     if !scope.nodes {
         let nodes = || facts.nodes.iter();
-        let resource = match nodes().any(|node| node.disk_free.alarm && !node.replicas_paused) {
-            true => "disk space",
-            false if nodes().any(|node| node.memory.alarm) => "memory",
-            false => return,
+        let resource = if nodes().any(|node| node.disk_free.alarm && !node.replicas_paused) {
+            "disk space"
+        } else if nodes().any(|node| node.memory.alarm) {
+            "memory"
+        } else {
+            return;
         };
-        let subject = match nodes().any(|node| node.replicas_paused) {
-            true => "The publishers of one node",
-            false => "All publishers",
+        let subject = if nodes().any(|node| node.replicas_paused) {
+            "The publishers of one node"
+        } else {
+            "All publishers"
         };
         let finding = Finding::new(kind, Serious, subject.to_owned(), "are blocked")
             .because(format!("A node is low on {resource}."))
@@ -65,9 +68,10 @@ fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     }
     for node in &facts.nodes {
         if node.memory.alarm {
-            let predicate = match node.replicas_paused {
-                true => "is low on memory and blocks its own publishers",
-                false => "is low on memory and blocks all publishers",
+            let predicate = if node.replicas_paused {
+                "is low on memory and blocks its own publishers"
+            } else {
+                "is low on memory and blocks all publishers"
             };
             let finding = about(node, kind, Serious, predicate);
             let finding = low_on_memory(finding, facts, node).because(waiting.clone());

@@ -8,7 +8,7 @@ use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{Connection, Facts, Publishing, Queue};
-use crate::service::Session;
+use crate::service::SessionFacts;
 use crate::shell::{ctl, leveret};
 use crate::text::{counted, host_of, quoted, some_of};
 
@@ -58,7 +58,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 fn close(
     mut finding: Finding,
     client: &Connection,
-    session: Option<&Session>,
+    session: Option<&SessionFacts>,
     reason: &str,
 ) -> Finding {
     finding.connection = Some(client.name.clone());

@@ -13,9 +13,12 @@ use crate::text::quoted;
 const RAISED_MIN: u64 = 10;
 
 pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
-    let is_visible = |it: &&Limit| match it.is_of_vhost() {
-        true => scope.has(&it.owner),
-        false => scope.user.as_ref().is_none_or(|user| *user == it.owner),
+    let is_visible = |it: &&Limit| {
+        if it.is_of_vhost() {
+            scope.has(&it.owner)
+        } else {
+            scope.user.as_ref().is_none_or(|user| *user == it.owner)
+        }
     };
     let reached = facts
         .limits
@@ -99,12 +102,13 @@ fn at_limit(facts: &Facts, limit: &Limit) -> Finding {
         )
     });
     let definition = format!("{{{}}}", Vec::from_iter(pairs).join(","));
-    let (noun, command) = match limit.is_of_vhost() {
-        true => (
+    let (noun, command) = if limit.is_of_vhost() {
+        (
             "Virtual host",
             ctl("set_vhost_limits", Some(("vhost", owner)), &[&definition]),
-        ),
-        false => ("User", ctl("set_user_limits", None, &[owner, &definition])),
+        )
+    } else {
+        ("User", ctl("set_user_limits", None, &[owner, &definition]))
     };
     let (severity, effect, advice) = match limit.what {
         Limited::VhostBytes => (

@@ -269,17 +269,18 @@ fn relieve(finding: Finding, facts: &Facts, node: &Node) -> Finding {
         .filter(|it| it.name != node.name && is_in_service(it));
     let healthy =
         others.filter(|it| !it.replicas_paused && !it.probe.as_ref().is_some_and(is_slow));
-    match healthy.count() * 2 > facts.nodes.len() {
-        true => finding.fix(
+    if healthy.count() * 2 > facts.nodes.len() {
+        finding.fix(
             "Check the load and the hardware of its host. Meanwhile, this command moves its \
-             clients and its queue leaders to the other nodes.",
+         clients and its queue leaders to the other nodes.",
             on(node, "drain"),
-        ),
-        false => finding.fix(
+        )
+    } else {
+        finding.fix(
             "Run this on its host to see whether other programs load it. If none does, move the \
-             data directory to a faster disk.",
+         data directory to a faster disk.",
             Some("vmstat 1 3".to_owned()),
-        ),
+        )
     }
 }
 
@@ -310,15 +311,12 @@ fn lagging(facts: &Facts, node: &Node) -> Option<Finding> {
         "It is {now} log entries behind, and was {before} behind {} s ago.",
         facts.window_s
     );
-    let advice = match now < before {
-        true => {
-            "It is catching up. Stop no other node meanwhile. This command waits until that is \
-             safe again."
-        }
-        false => {
-            "Check its disk and network. Stop no other node meanwhile. This command waits until \
-             that is safe again."
-        }
+    let advice = if now < before {
+        "It is catching up. Stop no other node meanwhile. This command waits until that is \
+         safe again."
+    } else {
+        "Check its disk and network. Stop no other node meanwhile. This command waits until \
+         that is safe again."
     };
     (before.min(now) >= LAG_ENTRIES).then(|| {
         about(

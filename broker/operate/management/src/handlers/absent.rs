@@ -52,9 +52,10 @@ pub(crate) fn tables(call: &Call) -> Result {
 
 /// The memory use of ETS tables, of which Leveret has none.
 pub(crate) fn memory_of_tables(call: &Call) -> Result {
-    let none = match find_node(call)?.running {
-        true => "no_tables",
-        false => "not_available",
+    let none = if find_node(call)?.running {
+        "no_tables"
+    } else {
+        "not_available"
     };
     call.one(json!({"ets_tables_memory": none}))
 }

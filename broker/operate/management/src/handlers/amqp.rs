@@ -46,16 +46,16 @@ pub(super) fn expect_node(call: &Call, body: &Map<String, Value>) -> Result<()> 
         .name()
         .split_once('@')
         .map_or("", |(_, host)| host);
-    let name = match wanted.contains('@') {
-        true => wanted.to_owned(),
-        false => format!("{wanted}@{host}"),
+    let name = if wanted.contains('@') {
+        wanted.to_owned()
+    } else {
+        format!("{wanted}@{host}")
     };
-    match call.api.cluster.member_names().contains(&name) {
-        true => Ok(()),
-        false => {
-            let reason = format!("Node {name} could not be contacted");
-            Err(Failure::bad_request(reason))
-        }
+    if call.api.cluster.member_names().contains(&name) {
+        Ok(())
+    } else {
+        let reason = format!("Node {name} could not be contacted");
+        Err(Failure::bad_request(reason))
     }
 }
 

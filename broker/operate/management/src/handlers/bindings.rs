@@ -29,10 +29,12 @@ const ORDER: &[&str] = &[
 /// routing key, then `~` and a hash of any arguments. With neither it is `~`.
 fn properties_key(id: &BindingId) -> String {
     let key = quote(&id.routing_key.to_string_lossy());
-    match id.arguments.is_empty() {
-        true if key.is_empty() => "~".to_owned(),
-        true => key,
-        false => format!("{key}~{}", hash(&id.arguments)),
+    if !id.arguments.is_empty() {
+        format!("{key}~{}", hash(&id.arguments))
+    } else if key.is_empty() {
+        "~".to_owned()
+    } else {
+        key
     }
 }
 

@@ -52,9 +52,10 @@ fn contexts(nodes: &[NodeReport]) -> Value {
             .iter()
             .filter(|l| l.protocol.starts_with("http") && !l.protocol.contains("/web-"));
         all.extend(http.map(|l| {
-            let (about, prefix) = match l.protocol.ends_with("prometheus") {
-                true => ("RabbitMQ Prometheus", ""),
-                false => ("RabbitMQ Management", node.path_prefix.trim_matches('/')),
+            let (about, prefix) = if l.protocol.ends_with("prometheus") {
+                ("RabbitMQ Prometheus", "")
+            } else {
+                ("RabbitMQ Management", node.path_prefix.trim_matches('/'))
             };
             json!({
                 "node": node.name, "description": about, "path": format!("/{prefix}"), "ssl_opts": [],
@@ -98,9 +99,10 @@ pub fn overview(call: &Call) -> Result {
         tags.unwrap_or_else(|| json!(configured.cluster_tags)),
     );
     set("node_tags", json!(configured.tags));
-    let kind = match api.config().queues.defaults_to_quorum {
-        true => "quorum",
-        false => "classic",
+    let kind = if api.config().queues.defaults_to_quorum {
+        "quorum"
+    } else {
+        "classic"
     };
     set("default_queue_type", json!(kind));
     set("node", json!(api.node.name()));
@@ -126,17 +128,14 @@ pub fn overview(call: &Call) -> Result {
     drop(topology);
     let queues = api.queue_counts(QueueSelection::All);
     let all = call.caller.is_monitor();
-    let (connections, channels) = match all {
-        true => {
-            let sum = |of: fn(&NodeReport) -> u64| nodes.iter().map(of).sum::<u64>();
-            (sum(|node| node.connections), sum(|node| node.channels))
-        }
-        false => {
-            let mut own = call.api.connections.list(Reach::Everywhere, None);
-            own.retain(|c| c.user == call.caller.name);
-            let channels = own.iter().map(|c| c.channels as u64).sum();
-            (own.len() as u64, channels)
-        }
+    let (connections, channels) = if all {
+        let sum = |of: fn(&NodeReport) -> u64| nodes.iter().map(of).sum::<u64>();
+        (sum(|node| node.connections), sum(|node| node.channels))
+    } else {
+        let mut own = call.api.connections.list(Reach::Everywhere, None);
+        own.retain(|c| c.user == call.caller.name);
+        let channels = own.iter().map(|c| c.channels as u64).sum();
+        (own.len() as u64, channels)
     };
     let reports: Vec<_> = own.iter().filter_map(|id| queues.get(id)).collect();
     let consumers: u64 = reports.iter().map(|q| u64::from(q.consumers)).sum();
@@ -167,12 +166,11 @@ pub fn overview(call: &Call) -> Result {
     }
     with_samples(call, |samples| {
         let of_own;
-        let series = match all {
-            true => &samples.messages,
-            false => {
-                of_own = samples.queues(&own, ranges);
-                &of_own
-            }
+        let series = if all {
+            &samples.messages
+        } else {
+            of_own = samples.queues(&own, ranges);
+            &of_own
         };
         let mut totals = Map::new();
         depths.put(&mut totals, series, ranges.lengths);
@@ -185,9 +183,10 @@ pub fn overview(call: &Call) -> Result {
         }
         set(
             "message_stats",
-            match all {
-                true => Value::Object(of_messages),
-                false => rates::flow(&of_vhosts.numbers(), window),
+            if all {
+                Value::Object(of_messages)
+            } else {
+                rates::flow(&of_vhosts.numbers(), window)
             },
         );
         let mut of_churn = Map::new();
@@ -446,9 +445,10 @@ pub fn auth(call: &Call) -> Result {
 /// The node in the path, down or not.
 pub(crate) fn member(call: &Call) -> Result<&str> {
     let node = call.param("node");
-    match call.api.cluster.member_names().iter().any(|n| n == node) {
-        true => Ok(node),
-        false => Err(Failure::missing()),
+    if call.api.cluster.member_names().iter().any(|n| n == node) {
+        Ok(node)
+    } else {
+        Err(Failure::missing())
     }
 }
 
@@ -481,12 +481,13 @@ pub fn attempts_by_source(call: &Call) -> Result {
 }
 
 pub fn reset_attempts(call: &Call) -> Result {
-    match call.api.cluster.forget_logins(member(call)?) {
-        true => Ok(Reply::Done),
-        false => Err(Failure::new(
+    if call.api.cluster.forget_logins(member(call)?) {
+        Ok(Reply::Done)
+    } else {
+        Err(Failure::new(
             503,
             "service_unavailable",
             "the node does not answer",
-        )),
+        ))
     }
 }

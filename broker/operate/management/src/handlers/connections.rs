@@ -97,11 +97,12 @@ fn own(call: &Call, user: &str) -> Result<()> {
         "DELETE" => call.caller.is_admin(),
         _ => call.caller.is_monitor(),
     };
-    match may || call.caller.name == user {
-        true => Ok(()),
-        false => Err(Failure::not_authorised(
+    if may || call.caller.name == user {
+        Ok(())
+    } else {
+        Err(Failure::not_authorised(
             "User not authorised to access object",
-        )),
+        ))
     }
 }
 
@@ -150,9 +151,10 @@ struct ClientNames(FxHashMap<(String, String), String>);
 impl ClientNames {
     /// Asks all nodes, unless there are no `channels` to name.
     fn of(call: &Call, channels: &[ChannelReport]) -> ClientNames {
-        let all = match channels.is_empty() {
-            true => Vec::new(),
-            false => call.api.connections.list(Reach::Everywhere, None),
+        let all = if channels.is_empty() {
+            Vec::new()
+        } else {
+            call.api.connections.list(Reach::Everywhere, None)
         };
         let named = all
             .into_iter()

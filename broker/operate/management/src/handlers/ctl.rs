@@ -66,9 +66,10 @@ pub fn run(call: &Call) -> Result {
             "Protected users cannot be modified via the HTTP API",
         ));
     }
-    let request = match !call.caller.is_admin() && CHECKS_THAT_NAME_OBJECTS.contains(&verb) {
-        true => confined(call, body)?.into(),
-        false => call.body.clone(),
+    let request = if !call.caller.is_admin() && CHECKS_THAT_NAME_OBJECTS.contains(&verb) {
+        confined(call, body)?.into()
+    } else {
+        call.body.clone()
     };
     match call.api.commands.stream(&request) {
         Some(pieces) => Ok(Reply::Stream(Pieces::new(pieces))),

@@ -88,17 +88,19 @@ fn delay_queues(call: &Call, exchanges: &[Arc<ExchangeInfo>]) -> ReportsByQueue 
 pub fn list(call: &Call) -> Result {
     let window = call.window()?;
     let with_stats = !call.omits_stats();
-    let known = match with_stats {
-        true => flows(call, Exchanges::All, None),
-        false => FxHashMap::default(),
+    let known = if with_stats {
+        flows(call, Exchanges::All, None)
+    } else {
+        FxHashMap::default()
     };
     let topology = call.topology();
     let vhosts = call.visible(&topology)?;
     let exchanges: Vec<_> = vhosts.into_iter().flat_map(|v| v.exchanges()).collect();
     drop(topology);
-    let queues = match with_stats {
-        true => delay_queues(call, &exchanges),
-        false => FxHashMap::default(),
+    let queues = if with_stats {
+        delay_queues(call, &exchanges)
+    } else {
+        FxHashMap::default()
     };
     let item = move |exchange: &ExchangeInfo, known: &Flows, window: Option<Window>| {
         let mut item = value(exchange, &queues);

@@ -77,8 +77,9 @@ pub fn get(call: &Call) -> Result {
 /// The node in the path is ignored, because the link may have moved since it was listed.
 pub fn restart(call: &Call) -> Result {
     let links = &call.api.links;
-    match links.restart_federation_link(call.vhost(), call.param("id")) {
-        true => Ok(Reply::Done),
-        false => Err(Failure::missing()),
+    if links.restart_federation_link(call.vhost(), call.param("id")) {
+        Ok(Reply::Done)
+    } else {
+        Err(Failure::missing())
     }
 }

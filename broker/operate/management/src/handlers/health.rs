@@ -43,23 +43,25 @@ fn alarms_of<'n>(nodes: impl IntoIterator<Item = &'n NodeReport>) -> Vec<Value> 
 
 pub fn alarms(call: &Call) -> Result {
     let on = alarms_of(&call.api.cluster.nodes());
-    match on.is_empty() {
-        true => ok(),
-        false => failed(
+    if on.is_empty() {
+        ok()
+    } else {
+        failed(
             "There are alarms in effect in the cluster",
             json!({"alarms": on}),
-        ),
+        )
     }
 }
 
 pub fn local_alarms(call: &Call) -> Result {
     let on = alarms_of([&this(call)]);
-    match on.is_empty() {
-        true => ok(),
-        false => failed(
+    if on.is_empty() {
+        ok()
+    } else {
+        failed(
             "There are alarms in effect on the node",
             json!({"alarms": on}),
-        ),
+        )
     }
 }
 
@@ -73,12 +75,13 @@ pub(crate) fn damage(call: &Call) -> Result {
             "lost_messages": report.lost_messages(), "waiting_messages": report.waiting_messages,
         })
     });
-    match reports.is_empty() {
-        true => ok(),
-        false => failed(
+    if reports.is_empty() {
+        ok()
+    } else {
+        failed(
             "Damaged data is lost or awaits repair. Run `leveret ctl check_damage`",
             json!({"nodes": nodes.collect::<Vec<_>>()}),
-        ),
+        )
     }
 }
 
@@ -86,12 +89,13 @@ pub fn port(call: &Call) -> Result {
     let invalid = |_| Failure::bad_request("Invalid port");
     let port: i64 = call.param("port").parse().map_err(invalid)?;
     let ports = checks::ports(&this(call).listeners);
-    match ports.iter().any(|p| i64::from(*p) == port) {
-        true => Ok(Reply::Json(json!({"status": "ok", "port": port}))),
-        false => failed(
+    if ports.iter().any(|p| i64::from(*p) == port) {
+        Ok(Reply::Json(json!({"status": "ok", "port": port})))
+    } else {
+        failed(
             "No active listener",
             json!({"missing": port, "ports": ports}),
-        ),
+        )
     }
 }
 
@@ -147,9 +151,10 @@ pub fn certificates(call: &Call) -> Result {
             })
         })
         .collect();
-    match expiring.is_empty() {
-        true => ok(),
-        false => failed("Certificates expiring", json!({"expired": expiring})),
+    if expiring.is_empty() {
+        ok()
+    } else {
+        failed("Certificates expiring", json!({"expired": expiring}))
     }
 }
 
@@ -180,12 +185,13 @@ fn has_room(api: &Api, node: &NodeReport) -> Result {
     if let Some(reason) = api.node.reached_limit() {
         return failed(reason, Value::Null);
     }
-    match node
+    if node
         .connection_max
         .is_none_or(|most| node.connections < most)
     {
-        true => ok(),
-        false => failed("node connection limit is reached", Value::Null),
+        ok()
+    } else {
+        failed("node connection limit is reached", Value::Null)
     }
 }
 
@@ -233,9 +239,10 @@ fn is_in_service(node: &NodeReport) -> Result {
             Value::Null,
         );
     }
-    match node.maintenance {
-        false => ok(),
-        true => failed("the node is in maintenance mode", Value::Null),
+    if !node.maintenance {
+        ok()
+    } else {
+        failed("the node is in maintenance mode", Value::Null)
     }
 }
 
@@ -330,12 +337,13 @@ pub(crate) fn leaders(call: &Call) -> Result {
         })
         .map(|queue| json!({"name": queue.name, "virtual_host": queue.vhost, "type": queue.kind.as_str()}))
         .collect();
-    match without.is_empty() {
-        true => ok(),
-        false => failed(
+    if without.is_empty() {
+        ok()
+    } else {
+        failed(
             "Detected quorum queues without an elected leader",
             json!({"queues": without}),
-        ),
+        )
     }
 }
 
@@ -352,11 +360,12 @@ pub(crate) fn node(call: &Call) -> Result {
     if node.alarms.minority {
         on.push(json!("the node cannot reach a majority of its cluster"));
     }
-    match on.is_empty() {
-        true => ok(),
-        false => Ok(Reply::Json(json!({
+    if on.is_empty() {
+        ok()
+    } else {
+        Ok(Reply::Json(json!({
             "status": "failed", "reason": format!("resource alarm(s) in effect: {}", json!(on)),
-        }))),
+        })))
     }
 }
 
@@ -405,9 +414,10 @@ pub(crate) fn aliveness(call: &Call) -> Result {
         };
         work.await.map_err(refused_in_full)
     })?;
-    match has_message {
-        true => ok(),
-        false => failed("aliveness-test queue is empty", Value::Null),
+    if has_message {
+        ok()
+    } else {
+        failed("aliveness-test queue is empty", Value::Null)
     }
 }
 

@@ -94,8 +94,9 @@ fn forbid_loopback(call: &Call, uri: &Uri, text: &mut String) -> Result<()> {
 }
 
 fn escape(byte: u8) -> String {
-    match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    if byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
+        char::from(byte).to_string()
+    } else {
+        format!("%{byte:02X}")
     }
 }

@@ -129,9 +129,10 @@ pub fn status(call: &Call) -> Result {
     let led = led.max_by_key(|group| group.term);
     let behind = |name: &String| {
         let led = led?;
-        match led.leader.as_ref() == Some(name) {
-            true => Some(led.own_lag),
-            false => led.lags.iter().find(|(of, _)| of == name).map(|l| l.1),
+        if led.leader.as_ref() == Some(name) {
+            Some(led.own_lag)
+        } else {
+            led.lags.iter().find(|(of, _)| of == name).map(|l| l.1)
         }
     };
     let member = |name: &String| {

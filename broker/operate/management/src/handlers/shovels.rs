@@ -130,8 +130,9 @@ pub fn delete(call: &Call) -> Result {
 pub fn restart(call: &Call) -> Result {
     value(call)?;
     let name = call.param("name");
-    match call.api.links.restart_shovel(call.vhost(), name) {
-        true => Ok(Reply::Done),
-        false => Err(Failure::missing()),
+    if call.api.links.restart_shovel(call.vhost(), name) {
+        Ok(Reply::Done)
+    } else {
+        Err(Failure::missing())
     }
 }

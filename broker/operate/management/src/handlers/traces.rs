@@ -15,17 +15,19 @@ fn nodes(call: &Call) -> Result<Vec<String>> {
         None => members.sort_by_key(|name| name != own),
         Some(node) => members.retain(|name| name == node),
     }
-    match members.is_empty() {
-        true => Err(Failure::bad_request("Node is not a cluster member")),
-        false => Ok(members),
+    if members.is_empty() {
+        Err(Failure::bad_request("Node is not a cluster member"))
+    } else {
+        Ok(members)
     }
 }
 
 /// Sends a request to a node; `None` if it does not respond.
 fn ask(call: &Call, node: &str, request: TraceRequest) -> Option<Result<Value, String>> {
-    match node == call.api.node.name() {
-        true => Some(Traces::answer(&call.api, request)),
-        false => call.api.cluster.traces_of(node, request),
+    if node == call.api.node.name() {
+        Some(Traces::answer(&call.api, request))
+    } else {
+        call.api.cluster.traces_of(node, request)
     }
 }
 

@@ -211,11 +211,12 @@ pub fn start(call: &Call) -> Result {
     if call.topology().vhost(call.vhost()).is_none() || !known {
         return Err(Failure::missing());
     }
-    match running_nodes(call).iter().any(|name| name == node) {
-        true => Ok(Reply::Done),
-        false => Err(Failure::bad_request(format!(
+    if running_nodes(call).iter().any(|name| name == node) {
+        Ok(Reply::Done)
+    } else {
+        Err(Failure::bad_request(format!(
             "Request to node {node} failed with nodedown"
-        ))),
+        )))
     }
 }
 

@@ -42,8 +42,9 @@ pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named], is_per_queue: 
         );
     }
     text.head(PAUSED, "gauge", "Queues whose deliveries are paused");
-    match is_per_queue {
-        true => paused.for_each(|queue| text.line(PAUSED, &labels(queue), 1)),
-        false => text.line(PAUSED, "", paused.count()),
+    if is_per_queue {
+        paused.for_each(|queue| text.line(PAUSED, &labels(queue), 1))
+    } else {
+        text.line(PAUSED, "", paused.count())
     }
 }

@@ -249,23 +249,27 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)], caller: Opti
         age: wants("queue_message_age"),
         ..QueueParts::default()
     };
-    let queues = match wants("queue_") {
-        true => own_queues(api, &vhosts, parts),
-        false => Vec::new(),
+    let queues = if wants("queue_") {
+        own_queues(api, &vhosts, parts)
+    } else {
+        Vec::new()
     };
-    let of_connections = match wants("connection_") {
-        true => own_connections(api, &vhosts, caller),
-        false => Vec::new(),
+    let of_connections = if wants("connection_") {
+        own_connections(api, &vhosts, caller)
+    } else {
+        Vec::new()
     };
-    let of_channels = match wants("channel_") {
-        true => own_channels(api, &vhosts, caller),
-        false => Vec::new(),
+    let of_channels = if wants("channel_") {
+        own_channels(api, &vhosts, caller)
+    } else {
+        Vec::new()
     };
     let wants_triples = wants("channel_queue_exchange_metrics");
     let of_exchanges =
-        match wants("exchange_metrics") || wants("queue_exchange_metrics") || wants_triples {
-            true => rates::own_exchanges(api, &vhosts),
-            false => Vec::new(),
+        if wants("exchange_metrics") || wants("queue_exchange_metrics") || wants_triples {
+            rates::own_exchanges(api, &vhosts)
+        } else {
+            Vec::new()
         };
     if wants("queue_coarse_metrics") || wants("queue_consumer_count") {
         queues::queue_info(text, api, &vhosts);

@@ -304,13 +304,14 @@ pub(super) fn queue_info(text: &mut Text, api: &Api, vhosts: &[&str]) {
     let rows = queues.iter().filter_map(|queue| {
         let role = roles.entry(queue.group).or_insert_with(|| {
             let (place, own) = (api.queues.place(queue), api.node.name());
-            match place.leader.as_deref() == Some(own) {
-                true => Some("leader"),
-                false => place
+            if place.leader.as_deref() == Some(own) {
+                Some("leader")
+            } else {
+                place
                     .members
                     .iter()
                     .any(|candidate| candidate == own)
-                    .then_some("follower"),
+                    .then_some("follower")
             }
         });
         let labels = labels(&[

@@ -88,9 +88,10 @@ impl Text {
 
     /// The prefix for a metric. Leveret's own metrics get no RabbitMQ prefix.
     fn prefix(&self, name: &str) -> &'static str {
-        match name.starts_with("leveret_") {
-            true => "",
-            false => self.prefix,
+        if name.starts_with("leveret_") {
+            ""
+        } else {
+            self.prefix
         }
     }
 
@@ -103,9 +104,10 @@ impl Text {
 
     pub fn line(&mut self, name: &str, labels: &str, value: impl Display) {
         let prefix = self.prefix(name);
-        let _ = match labels.is_empty() {
-            true => writeln!(self.out, "{prefix}{name} {value}"),
-            false => writeln!(self.out, "{prefix}{name}{{{labels}}} {value}"),
+        let _ = if labels.is_empty() {
+            writeln!(self.out, "{prefix}{name} {value}")
+        } else {
+            writeln!(self.out, "{prefix}{name}{{{labels}}} {value}")
         };
     }
 

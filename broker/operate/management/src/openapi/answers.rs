@@ -49,9 +49,10 @@ fn schema(kind: &str) -> Value {
 fn object(text: &str) -> Value {
     let mut properties = Map::new();
     for (name, always, kind) in fields(text) {
-        let value = match always {
-            true => schema(kind),
-            false => json!({"anyOf": [schema(kind), {"type": "null"}]}),
+        let value = if always {
+            schema(kind)
+        } else {
+            json!({"anyOf": [schema(kind), {"type": "null"}]})
         };
         properties.insert(name.to_owned(), value);
         if kind == "count" {

@@ -7,9 +7,10 @@ use super::{Backend, Operations, Result};
 
 /// The policies or the operator policies of a virtual host.
 pub fn policies_of(vhost: &VHost, operator: bool) -> Vec<&Policy> {
-    match operator {
-        true => vhost.operator_policies().collect(),
-        false => vhost.policies().collect(),
+    if operator {
+        vhost.operator_policies().collect()
+    } else {
+        vhost.policies().collect()
     }
 }
 

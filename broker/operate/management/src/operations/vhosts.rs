@@ -140,9 +140,10 @@ impl<B: Backend> VhostHandle<B> {
 
     /// Removes all limits. Fails if there are none.
     pub fn clear_limits(self) -> Result {
-        match self.limits()?.is_empty() {
-            true => Err(OperationError::NoParameter),
-            false => self.replace_limits(Limits::new()),
+        if self.limits()?.is_empty() {
+            Err(OperationError::NoParameter)
+        } else {
+            self.replace_limits(Limits::new())
         }
     }
 }

@@ -113,9 +113,10 @@ impl Channel {
                 incoming.properties = header.properties.to_vec();
                 // A body whose memory is reserved gets it at once, because growing copies it.
                 let reserved = incoming.reservation.as_ref();
-                let capacity = match reserved.is_some_and(Reservation::is_within_limit) {
-                    true => size,
-                    false => size.min(BODY_RESERVE_MAX),
+                let capacity = if reserved.is_some_and(Reservation::is_within_limit) {
+                    size
+                } else {
+                    size.min(BODY_RESERVE_MAX)
                 };
                 let head_bytes =
                     incoming.exchange.len() + incoming.routing_key.len() + header.properties.len();

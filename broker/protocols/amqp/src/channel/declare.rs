@@ -25,16 +25,17 @@ impl Channel {
         m: ExchangeDeclare,
     ) -> Result<(), Fault> {
         let name = clean_name(&m.exchange);
-        let result = match m.passive {
-            true => core.client.find_exchange(&name).map(|()| None),
-            false => core.client.declare_exchange(ExchangeSpec {
+        let result = if m.passive {
+            core.client.find_exchange(&name).map(|()| None)
+        } else {
+            core.client.declare_exchange(ExchangeSpec {
                 name,
                 kind: crate::connection::name(&m.kind),
                 durable: m.durable,
                 auto_delete: m.auto_delete,
                 internal: m.internal,
                 arguments: m.arguments,
-            }),
+            })
         };
         let mode = core.client.config().compatibility();
         let at = result.map_err(|fault| match fault.code {
@@ -94,9 +95,10 @@ impl Channel {
 
     /// Like [`Channel::queue_name`], but strips CR and LF.
     fn declared_name(&self, text: &ShortStr) -> Result<Name, Fault> {
-        match text.is_empty() {
-            true => self.queue_name(text),
-            false => Ok(clean_name(text)),
+        if text.is_empty() {
+            self.queue_name(text)
+        } else {
+            Ok(clean_name(text))
         }
     }
 
@@ -113,15 +115,16 @@ impl Channel {
 
     pub(super) fn queue_declare(&mut self, core: &mut Core, m: QueueDeclare) -> Result<(), Fault> {
         let name = clean_name(&m.queue);
-        let queue = match m.passive {
-            true => core.client.find_queue(&name)?,
-            false => core.client.declare_queue(QueueSpec {
+        let queue = if m.passive {
+            core.client.find_queue(&name)?
+        } else {
+            core.client.declare_queue(QueueSpec {
                 name: (!m.queue.is_empty()).then_some(name),
                 durable: m.durable,
                 exclusive: m.exclusive,
                 auto_delete: m.auto_delete,
                 arguments: m.arguments,
-            })?,
+            })?
         };
         let reply = QueueDeclareOk {
             queue: ShortStr::truncated(queue.name.as_bytes()),

@@ -168,9 +168,10 @@ impl Channel {
     /// Handles basic.reject.
     pub fn reject(&mut self, core: &mut Core, m: BasicReject) -> Result<(), Fault> {
         let (client, tag) = (&mut core.client, m.delivery_tag);
-        match m.requeue {
-            true => self.state.requeue_failed(client, tag),
-            false => self.state.settle(client, tag, false, Settle::Drop),
+        if m.requeue {
+            self.state.requeue_failed(client, tag)
+        } else {
+            self.state.settle(client, tag, false, Settle::Drop)
         }
     }
 

@@ -200,9 +200,10 @@ impl Connection {
             if is_outgoing { source } else { target },
             send_mode,
         );
-        let resolved = match is_outgoing {
-            true => self.attach_source(&attach, source),
-            false => self.attach_target(&attach, target),
+        let resolved = if is_outgoing {
+            self.attach_source(&attach, source)
+        } else {
+            self.attach_target(&attach, target)
         };
         let (link, own) = match resolved {
             Ok((link, own)) => (Ok(link), Some(own)),
@@ -226,9 +227,10 @@ impl Connection {
             }
             _ => {}
         }
-        let [receive_mode, source, target, count] = match is_outgoing {
-            true => [receive_mode, own, target, Uint(0)],
-            false => [Ubyte(0), source, own, Null],
+        let [receive_mode, source, target, count] = if is_outgoing {
+            [receive_mode, own, target, Uint(0)]
+        } else {
+            [Ubyte(0), source, own, Null]
         };
         let paired = encode::map([(Symbol(b"paired"), Bool(true))]);
         let properties = if is_paired { Encoded(&paired) } else { Null };
@@ -263,12 +265,13 @@ impl Connection {
                 format!("handle {handle} exceeds the limit of {limit} links"),
             ));
         }
-        match self.wire.session(channel)?.0.links.contains_key(&handle) {
-            true => Err(Error::session(
+        if self.wire.session(channel)?.0.links.contains_key(&handle) {
+            Err(Error::session(
                 HANDLE_IN_USE,
                 format!("handle {handle} is in use"),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -494,9 +497,10 @@ impl Connection {
                 filters: &parsed,
                 browses,
             };
-            let queue = match is_dynamic {
-                true => self.dynamic_queue(attach, Usage::Source(consumer, None))?,
-                false => self.source_queue(consumer, given, durable)?,
+            let queue = if is_dynamic {
+                self.dynamic_queue(attach, Usage::Source(consumer, None))?
+            } else {
+                self.source_queue(consumer, given, durable)?
             };
             created = is_dynamic.then(|| (address::of_queue(queue.as_bytes()), TEMPORARY_QUEUE));
             is_stream = self.subscribe(attach, queue, &mut parsed, browses)?;

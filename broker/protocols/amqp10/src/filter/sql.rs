@@ -283,13 +283,14 @@ impl Parser<'_> {
 
     fn pattern(&mut self) -> Result<LikePattern> {
         let text = self.text()?;
-        let escape = match self.accept("ESCAPE") {
-            true => Some(
+        let escape = if self.accept("ESCAPE") {
+            Some(
                 self.text()?
                     .parse::<char>()
                     .or(Err("ESCAPE takes one character"))?,
-            ),
-            false => None,
+            )
+        } else {
+            None
         };
         Ok(LikePattern::parse(&text, escape)?)
     }

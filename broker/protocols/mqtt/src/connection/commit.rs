@@ -126,9 +126,10 @@ impl Connection {
                 }
                 continue;
             }
-            let mut old = match replaces {
-                true => self.own_bindings(&filter.key),
-                false => Vec::new(),
+            let mut old = if replaces {
+                self.own_bindings(&filter.key)
+            } else {
+                Vec::new()
             };
             if let Some(options) = options {
                 let queue = &self.subscribing.queues[options.queue()];

@@ -429,9 +429,10 @@ impl ClientProtocol for Connection {
     /// A server cannot end one subscription, and resends a packet id only after a reconnect
     /// (section 4.4). A message from a shared queue gets a new id with each delivery.
     fn timeout_reaction(&self, cancels: bool, consumer_tag: &[u8]) -> Reaction {
-        match !cancels && matches!(Source::of_tag(consumer_tag), Source::Shared(_)) {
-            true => Reaction::Requeue,
-            false => Reaction::Close,
+        if !cancels && matches!(Source::of_tag(consumer_tag), Source::Shared(_)) {
+            Reaction::Requeue
+        } else {
+            Reaction::Close
         }
     }
 

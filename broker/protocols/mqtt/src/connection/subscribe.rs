@@ -201,9 +201,10 @@ impl Connection {
 
     /// A resumed subscription has no reply, and so no code.
     fn set_code(&mut self, request: &Request, code: u8) {
-        let highest = match self.sender.is_v5() {
-            true => u8::MAX,
-            false => Reason::Unspecified as u8,
+        let highest = if self.sender.is_v5() {
+            u8::MAX
+        } else {
+            Reason::Unspecified as u8
         };
         if let Some(slot) = self.subscribing.codes.get_mut(request.at) {
             *slot = code.min(highest);

@@ -199,16 +199,17 @@ impl<'a> Connect<'a> {
             keep_alive_s: reader.u16()?,
             properties: read_properties(reader, version, properties::OF_CONNECT)?,
             client_id: reader.text()?,
-            will: match has_will {
-                false => None,
-                true => Some(Publish {
+            will: if !has_will {
+                None
+            } else {
+                Some(Publish {
                     properties: read_properties(reader, version, properties::OF_WILL)?,
                     topic: reader.text()?,
                     payload: reader.binary()?,
                     qos,
                     retain,
                     id: 0,
-                }),
+                })
             },
             user: has_user.then(|| reader.text()).transpose()?,
             password: has_password.then(|| reader.binary()).transpose()?,

@@ -114,9 +114,10 @@ impl Replays {
 
     /// The hashes of the keys whose messages a resumed session must get again.
     pub fn unfinished(&self) -> &[u64] {
-        match self.is_done() {
-            true => &[],
-            false => &self.unfinished,
+        if self.is_done() {
+            &[]
+        } else {
+            &self.unfinished
         }
     }
 

@@ -66,9 +66,10 @@ impl Connection {
     fn respond(&mut self, correlation: u32, request: Request<'_>) -> Result {
         self.flush();
         let (key, is_open) = (request.key(), self.lifecycle == Lifecycle::Open);
-        let result = match is_open {
-            true => self.serve(request),
-            false => self.serve_handshake(request),
+        let result = if is_open {
+            self.serve(request)
+        } else {
+            self.serve_handshake(request)
         };
         let (code, body, error) = match result {
             Ok(body) => (Code::OK, body, None),

@@ -62,9 +62,10 @@ pub(super) struct Handshake {
 }
 
 pub(super) fn initial_frame_max(client: &ClientSession) -> usize {
-    let default = match client.accepts_tokens() {
-        true => TOKEN_FRAME_BYTES,
-        false => INITIAL_FRAME_BYTES,
+    let default = if client.accepts_tokens() {
+        TOKEN_FRAME_BYTES
+    } else {
+        INITIAL_FRAME_BYTES
     };
     client
         .protocols()

@@ -75,12 +75,13 @@ impl Connection {
         let Some(info) = self.client.info() else {
             return Default::default();
         };
-        let (host, port) = match info.tls {
-            true => (
+        let (host, port) = if info.tls {
+            (
                 settings.advertised_tls_host.as_deref(),
                 settings.advertised_tls_port,
-            ),
-            false => (None, settings.advertised_port),
+            )
+        } else {
+            (None, settings.advertised_port)
         };
         // Certificates have names, and a deployment that was made for RabbitMQ resolves its nodes.
         let needs_name = (info.tls || protocols.all_interfaces)

@@ -111,9 +111,10 @@ impl Connection {
     pub(super) fn create(&mut self, stream: &str, arguments: &[(&str, &str)]) -> Result {
         let (name, arguments) = (stream_name(stream)?, stream_arguments(arguments)?);
         // The declare of an existing stream checks the permission and compares the arguments.
-        let outcome = match self.client.has_queue(&name)? {
-            true => Err(Error::Routine(Code::STREAM_ALREADY_EXISTS)),
-            false => Ok(()),
+        let outcome = if self.client.has_queue(&name)? {
+            Err(Error::Routine(Code::STREAM_ALREADY_EXISTS))
+        } else {
+            Ok(())
         };
         self.start_plan(vec![Step::DeclareStream(name, arguments)], outcome)
     }

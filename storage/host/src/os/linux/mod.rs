@@ -47,9 +47,10 @@ pub fn login_uid(pid: i32) -> Option<u32> {
 /// A path that starts this build again, even if an upgrade has replaced its file.
 pub fn running_program() -> io::Result<PathBuf> {
     let program = std::env::current_exe()?;
-    Ok(match program.exists() {
-        true => program,
-        false => "/proc/self/exe".into(),
+    Ok(if program.exists() {
+        program
+    } else {
+        "/proc/self/exe".into()
     })
 }
 

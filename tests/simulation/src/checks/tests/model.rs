@@ -141,9 +141,10 @@ fn ttl_of_a_dead_letter_counts_from_an_admission_that_was_not_stored() {
         run.enqueue(1500, 1, 0);
         run.event(2000, 1, Event::Discarded(1, Reason::Expired));
         run.event(2000, 1, Event::Left(1..2, Reason::Expired));
-        match was_admitted {
-            true => run.passes(),
-            false => run.fails("expires early"),
+        if was_admitted {
+            run.passes()
+        } else {
+            run.fails("expires early")
         }
     }
 }

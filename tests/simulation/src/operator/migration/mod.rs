@@ -183,9 +183,10 @@ impl Migration {
             }
             world.note("operator: the bridge ends");
             drop(bridge);
-            let outage_ms = match procedure.one_in(3) && !world.has_faults_ended() {
-                true => 2 * u64::from(EXPIRES_MS),
-                false => 1000,
+            let outage_ms = if procedure.one_in(3) && !world.has_faults_ended() {
+                2 * u64::from(EXPIRES_MS)
+            } else {
+                1000
             };
             world.sleep(100 + procedure.below(outage_ms)).await;
         }

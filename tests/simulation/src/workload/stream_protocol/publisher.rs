@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use leveret_stream_codec::{
-    Batch, Compression, Entry, Published, Request, ServerFrame, put_publish,
+    Compression, Entry, Published, Request, ServerFrame, SubEntryBatch, put_publish,
 };
 
 use super::link::{Link, Result, parse};
@@ -53,9 +53,9 @@ fn publish(link: &mut Link, index: usize, numbers: RangeInclusive<u64>) {
             let compression = Compression::ALL[*number as usize % Compression::ALL.len()];
             let entry = match &bodies[..] {
                 [only] => Entry::Message(only.as_bytes()),
-                several => {
-                    Entry::Batch(Batch::pack(compression, several, buffer).expect("a small batch"))
-                }
+                several => Entry::Batch(
+                    SubEntryBatch::pack(compression, several, buffer).expect("a small batch"),
+                ),
             };
             Published {
                 id: number * stride(index),

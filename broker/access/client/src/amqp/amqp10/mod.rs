@@ -144,9 +144,10 @@ impl Connection {
             Method::ChannelOpen(_) => {
                 self.sender.forget_messages();
                 self.reattaches = self.state != State::Detached;
-                match self.reattaches {
-                    true => self.detach(out),
-                    false => self.attach(out),
+                if self.reattaches {
+                    self.detach(out)
+                } else {
+                    self.attach(out)
                 }
             }
             Method::ChannelClose(_) if self.state == State::Detached => {
@@ -170,9 +171,10 @@ impl Connection {
         (fields[0], fields[1]) = (self.address.as_str().into(), DURABLE);
         let filter = self.receiver.filter();
         fields[7] = filter.as_deref().map_or(Null, Encoded);
-        let (source, target) = match self.receives {
-            true => (&fields[..], &[][..]),
-            false => (&[][..], &fields[..]),
+        let (source, target) = if self.receives {
+            (&fields[..], &[][..])
+        } else {
+            (&[][..], &fields[..])
         };
         let attach = [
             self.handshake.link_name.as_str().into(),
@@ -232,9 +234,10 @@ impl Connection {
             Some(BEGIN) => {
                 let [_, next_id, window] = fields.fields()?;
                 (self.next_incoming_id, self.sender.window) = (next_id.number()?, window.number()?);
-                match self.receives {
-                    true => self.emit(ChannelOpenOk::default(), None),
-                    false => self.attach(out),
+                if self.receives {
+                    self.emit(ChannelOpenOk::default(), None)
+                } else {
+                    self.attach(out)
                 }
             }
             Some(ATTACH) => self.attached(fields, out)?,

@@ -156,9 +156,10 @@ impl Blocker {
         let is_starting = self.readiness.not_ready_reason().is_some()
             && !self.alarms.memory()
             && !self.alarms.disk();
-        let advice = match self.alarms.minority() {
-            true => "Start the missing nodes, or repair the network",
-            false => "Consume or purge queues, or free memory or disk space on these nodes",
+        let advice = if self.alarms.minority() {
+            "Start the missing nodes, or repair the network"
+        } else {
+            "Consume or purge queues, or free memory or disk space on these nodes"
         };
         match &reason {
             Some(reason) if is_starting => tracing::debug!(%reason, "no publishers yet"),

@@ -143,9 +143,12 @@ impl Alarms {
         let quorum = self.quorum.lock();
         let contained = quorum.as_ref().is_some_and(|quorum| {
             let others = self.others.lock();
-            let can_write = |id: &u64| match *id == quorum.own {
-                true => !self.memory() && !self.disk(),
-                false => !others.contains_key(id),
+            let can_write = |id: &u64| {
+                if *id == quorum.own {
+                    !self.memory() && !self.disk()
+                } else {
+                    !others.contains_key(id)
+                }
             };
             let writers = quorum.up.iter().copied().filter(can_write).collect();
             is_majority(&quorum.voter_sets, &writers) && !self.groups.is_overrun()
@@ -156,9 +159,10 @@ impl Alarms {
     /// Sets another node's alarms. Returns whether they changed.
     pub(crate) fn set_peer(&self, node: u64, memory: bool, disk: bool) -> bool {
         let mut others = self.others.lock();
-        let before = match memory || disk {
-            true => others.insert(node, (memory, disk)),
-            false => others.remove(&node),
+        let before = if memory || disk {
+            others.insert(node, (memory, disk))
+        } else {
+            others.remove(&node)
         };
         self.any_peer.store(!others.is_empty(), Ordering::Release);
         drop(others);

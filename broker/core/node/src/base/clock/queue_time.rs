@@ -205,9 +205,10 @@ impl QueueTime {
 
 impl Upkeep {
     fn is_due(&self, current: &Saved) -> bool {
-        let interval_ms = match self.has_failed {
-            true => SAVE_RETRY_MS,
-            false => SAVE_INTERVAL_MS,
+        let interval_ms = if self.has_failed {
+            SAVE_RETRY_MS
+        } else {
+            SAVE_INTERVAL_MS
         };
         self.saved.is_none_or(|saved| {
             let elapsed_ms = current.monotonic_ms.saturating_sub(saved.monotonic_ms);

@@ -177,9 +177,10 @@ impl Timeline {
             let saved = saved.filter(|time| !is_confirmed || time.doubt_ms > 0);
             let lowest_ms = saved.map(lowest).max().unwrap_or(shift_ms);
             self.clock.shift_ms = shift_ms.max(lowest_ms);
-            self.clock.doubt_ms = match is_confirmed || self.settle_ms == 0 {
-                true => 0,
-                false => self.clock.shift_ms.abs_diff(lowest_ms),
+            self.clock.doubt_ms = if is_confirmed || self.settle_ms == 0 {
+                0
+            } else {
+                self.clock.shift_ms.abs_diff(lowest_ms)
             };
             self.basis = Basis::Agreed;
             self.settled_ms = now_ms.saturating_add(self.settle_ms);

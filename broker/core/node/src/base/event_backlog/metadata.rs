@@ -236,9 +236,10 @@ fn of_command(command: &Command, topology: &Topology, node_type: QueueType) -> V
         Command::SetOldPassword(it) => vec![("user.password.changed", json!({"name": it.user}))],
         Command::DeleteUser(it) => vec![("user.deleted", json!({"name": it.name}))],
         Command::SetUserLimits(it) => {
-            let key = match it.limits.is_empty() {
-                true => "user.limits.cleared",
-                false => "user.limits.set",
+            let key = if it.limits.is_empty() {
+                "user.limits.cleared"
+            } else {
+                "user.limits.set"
             };
             let named = json!({"name": "limits", "username": it.user});
             vec![(key, merged(json!(it.limits), named))]

@@ -150,9 +150,10 @@ impl Events {
     /// Runs `work`, and names an AMQP user in the events of the commands that it proposes.
     #[inline]
     pub(crate) fn on_behalf_of<R>(&self, user: &str, work: impl FnOnce() -> R) -> R {
-        match self.is_on() {
-            true => leveret_audit::act_as(Origin::new(Via::Amqp, user, ""), work),
-            false => work(),
+        if self.is_on() {
+            leveret_audit::act_as(Origin::new(Via::Amqp, user, ""), work)
+        } else {
+            work()
         }
     }
 

@@ -13,9 +13,10 @@ pub(crate) fn settings(queue: &QueueInfo, version: Version) -> Settings {
     let settings = Settings {
         durable: queue.durable && !queue.is_exclusive(),
         auto_delete: queue.auto_delete,
-        message_ttl_ms: match is_stream {
-            true => s.max_age_ms,
-            false => s.message_ttl_ms,
+        message_ttl_ms: if is_stream {
+            s.max_age_ms
+        } else {
+            s.message_ttl_ms
         },
         // `u64::MAX` is reserved for held settings.
         expires_ms: s.expires_ms.map(|ms| ms.min(u64::MAX - 1)),

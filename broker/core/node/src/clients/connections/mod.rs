@@ -110,9 +110,10 @@ impl ConnectionInfo {
         tally.connections(&self.user, &self.vhost, change);
         if self.peer.ip() == Ipv4Addr::LOCALHOST && self.peer.port() <= IN_PROCESS_PORT_MAX {
             let pair = (self.peer.port(), self.id);
-            match change > 0 {
-                true => tally.low_ports.insert(pair),
-                false => tally.low_ports.remove(&pair),
+            if change > 0 {
+                tally.low_ports.insert(pair)
+            } else {
+                tally.low_ports.remove(&pair)
             };
         }
         if !self.traffic.is_in_process {

@@ -439,9 +439,10 @@ impl Flow {
                 tracked.tally.add([0, 0, 1 - returned, returned]);
             }
         }
-        match returned {
-            true => self.stats.return_unroutable += 1,
-            false => self.stats.drop_unroutable += 1,
+        if returned {
+            self.stats.return_unroutable += 1
+        } else {
+            self.stats.drop_unroutable += 1
         }
         self.mark()
     }

@@ -73,9 +73,10 @@ impl Formation {
         (self.membership)()?;
         let topology = self.base.topology();
         let is_peer = topology.nodes().any(|n| n.name == target.name.as_str());
-        Some(match is_peer {
-            true => Ok(Prepared::AlreadyMember),
-            false => Err(JoinError::OtherCluster(target.name.clone())),
+        Some(if is_peer {
+            Ok(Prepared::AlreadyMember)
+        } else {
+            Err(JoinError::OtherCluster(target.name.clone()))
         })
     }
 

@@ -77,9 +77,10 @@ impl Contact {
                 Err(Failure::Final(why)) => return Err(why),
                 Err(Failure::Retry(why)) => why,
             };
-            let timeout = match self.was_standalone {
-                true => CONVERSION_TIMEOUT,
-                false => RESTART_TIMEOUT,
+            let timeout = if self.was_standalone {
+                CONVERSION_TIMEOUT
+            } else {
+                RESTART_TIMEOUT
             };
             if started.age() >= timeout || base.stop().is_exiting() {
                 return Err(why);

@@ -93,9 +93,11 @@ impl Membership {
             if written.as_ref() != Some(&peers)
                 && failed.is_none_or(|at| at.age() >= WRITE_RETRY_INTERVAL)
             {
-                match self.write_address_book(peers.clone()).await {
-                    true => (written, failed) = (Some(peers), None),
-                    false => failed = Some(leveret_host::now()),
+                if self.write_address_book(peers.clone()).await {
+                    written = Some(peers);
+                    failed = None;
+                } else {
+                    failed = Some(leveret_host::now())
                 }
             }
             self.replicas.follow_generations();
@@ -141,9 +143,8 @@ impl Membership {
             if step == Step::Done {
                 let holds_lease = |m| self.groups.has_leader_lease(m);
                 let settle = settlement(&topology, group);
-                settled.extend(
-                    settle.filter(|_| self.groups.mirrored(group).is_some_and(holds_lease)),
-                );
+                settled
+                    .extend(settle.filter(|_| self.groups.hosted(group).is_some_and(holds_lease)));
                 self.demote_one(&raft, &wanted.voters, &demote, &up);
             }
             let needs_metadata = |node| {
@@ -179,7 +180,7 @@ impl Membership {
                 }
                 let taken = match step {
                     Step::HandOver(to) => {
-                        handover::transfer(this.groups.mirrored(group), &raft, to).await
+                        handover::transfer(this.groups.hosted(group), &raft, to).await
                     }
                     _ => raft.take_step(step).await,
                 };
@@ -233,11 +234,10 @@ impl Membership {
         let (this, raft) = (Arc::clone(self), Arc::clone(raft));
         leveret_host::spawn(async move {
             let is_own = demoted == raft.member();
-            let done = match is_own {
-                true => {
-                    handover::transfer(this.groups.mirrored(raft.group()), &raft, successor).await
-                }
-                false => raft.demote(demoted).await.map(drop),
+            let done = if is_own {
+                handover::transfer(this.groups.hosted(raft.group()), &raft, successor).await
+            } else {
+                raft.demote(demoted).await.map(drop)
             };
             if is_own || done.is_err() {
                 tokio::time::sleep(STEP_BACKOFF).await;

@@ -232,8 +232,8 @@ impl Membership {
     /// eras, which remove the queues that the metadata place in other groups.
     async fn find_moved_queues(&self) -> Result<(), MembershipError> {
         let (mut stored, until) = (Vec::new(), leveret_host::now() + REPLAY_TIMEOUT);
-        for mirrored in Vec::from_iter(self.groups.all_groups()) {
-            let group = mirrored.group.id();
+        for hosted in Vec::from_iter(self.groups.all_groups()) {
+            let group = hosted.group.id();
             // The other replicas are about to be deleted or recreated.
             let is_kept = is_durable(group)
                 && self
@@ -241,7 +241,7 @@ impl Membership {
                     .topology()
                     .holders_of(group)
                     .contains(&self.groups.id());
-            let Some(raft) = mirrored.raft.get().filter(|_| is_kept) else {
+            let Some(raft) = hosted.raft.get().filter(|_| is_kept) else {
                 continue;
             };
             let has_log = raft.log().with_index(|index| index.last().is_some());
@@ -255,7 +255,7 @@ impl Membership {
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            let queues = mirrored.group.stored_queues().into_iter();
+            let queues = hosted.group.stored_queues().into_iter();
             stored.extend(queues.map(|(id, next_seq)| (group, QueueId(id), next_seq)));
         }
         let changes = self.base.topology().recoveries(&stored);

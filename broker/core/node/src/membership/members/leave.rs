@@ -34,10 +34,7 @@ impl Membership {
         }
         self.is_leaving.store(false, Ordering::SeqCst);
         // The removal may have completed at the last moment.
-        match self.was_forgotten() {
-            true => Ok(()),
-            false => left,
-        }
+        if self.was_forgotten() { Ok(()) } else { left }
     }
 
     fn try_leave(&self, until: Instant) -> Result<(), MembershipError> {
@@ -85,9 +82,10 @@ impl Membership {
         if leveret_host::now() >= until {
             let topology = self.base.topology();
             let mut groups = topology.placed_groups();
-            let hint = match groups.any(|(_, group)| group.replica(self.groups.id()).is_some()) {
-                true => "; move its replicas first with `rabbitmq-queues shrink`",
-                false => "",
+            let hint = if groups.any(|(_, group)| group.replica(self.groups.id()).is_some()) {
+                "; move its replicas first with `rabbitmq-queues shrink`"
+            } else {
+                ""
             };
             return Err(MembershipError::LeaveTimeout(hint));
         }

@@ -188,7 +188,7 @@ impl<'a> Driver<'a> {
     ) -> Moved<Driver<'a>> {
         let group = &mover
             .groups
-            .mirrored(open.source)
+            .hosted(open.source)
             .ok_or(MoveObstacle::Interrupted)?
             .group;
         let queues = Vec::from_iter(open.queues.iter().map(|id| id.0));
@@ -451,14 +451,15 @@ impl<'a> Driver<'a> {
             ..Step::default()
         };
         let request = Request::Commit(target, std::mem::replace(&mut self.step, next));
-        match self.is_fenced {
+        if self.is_fenced {
             // Clients wait now, so the driver does not wait for another leader.
-            true => mover
+            mover
                 .ask_leader(target, &request, FENCED_TIMEOUT)
-                .ok_or(MoveObstacle::Unavailable),
-            false => mover.poll(self.open, STEP_TIMEOUT, || {
+                .ok_or(MoveObstacle::Unavailable)
+        } else {
+            mover.poll(self.open, STEP_TIMEOUT, || {
                 mover.ask_leader(target, &request, STEP_TIMEOUT)
-            }),
+            })
         }
     }
 }

@@ -154,8 +154,8 @@ impl QueueMover {
     fn leads(&self, group: GroupId) -> bool {
         let raft = self
             .groups
-            .mirrored(group)
-            .and_then(|mirrored| mirrored.raft.get());
+            .hosted(group)
+            .and_then(|hosted| hosted.raft.get());
         self.groups.is_ready()
             && raft.is_some_and(|raft| matches!(raft.role(), Role::Leading { .. }))
     }
@@ -172,7 +172,7 @@ impl QueueMover {
         }
         let Some(target) = self
             .groups
-            .mirrored(open.target)
+            .hosted(open.target)
             .filter(|_| self.leads(open.target))
         else {
             return false;
@@ -203,10 +203,10 @@ impl QueueMover {
             let mut idle = self
                 .groups
                 .all_groups()
-                .filter(|mirrored| mirrored.group.leader_term() == 0);
-            idle.any(|mirrored| {
-                self.leads(mirrored.group.id())
-                    && mirrored.group.required_metadata() > self.base.topology.latest_command()
+                .filter(|hosted| hosted.group.leader_term() == 0);
+            idle.any(|hosted| {
+                self.leads(hosted.group.id())
+                    && hosted.group.required_metadata() > self.base.topology.latest_command()
             })
         };
         while waits()
@@ -234,8 +234,8 @@ impl QueueMover {
 
     /// Starts an attempt for a group that has queues to move, if this node serves it.
     fn start_attempt(self: &Arc<Self>, source: GroupId) {
-        let mirrored = self.groups.mirrored(source);
-        if mirrored.is_none_or(|mirrored| mirrored.group.leader_term() == 0)
+        let hosted = self.groups.hosted(source);
+        if hosted.is_none_or(|hosted| hosted.group.leader_term() == 0)
             || self.base.topology().moves().of_group(source).is_some()
             || self.groups.is_shutting_down()
         {

@@ -114,7 +114,7 @@ impl QueueMover {
     pub(crate) fn answer(&self, request: &Bytes) -> Option<Vec<u8>> {
         let request = Request::decode(request)?;
         if let Request::Measure(group, queues) = &request {
-            return serde_json::to_vec(&self.groups.mirrored(*group)?.group.measure(queues)).ok();
+            return serde_json::to_vec(&self.groups.hosted(*group)?.group.measure(queues)).ok();
         }
         Some(self.execute(&request)?.to_le_bytes().to_vec())
     }
@@ -131,8 +131,8 @@ impl QueueMover {
             Request::Measure(..) => None,
             Request::Applied(group, id) => {
                 // A node learns of a new group from the metadata.
-                let step = self.groups.mirrored(*group).and_then(|mirrored| {
-                    mirrored.group.inspect_replica(|replica| {
+                let step = self.groups.hosted(*group).and_then(|hosted| {
+                    hosted.group.inspect_replica(|replica| {
                         (MoveMark::Incoming.get(replica) == *id)
                             .then(|| MoveMark::Step.get(replica))
                     })
@@ -141,14 +141,14 @@ impl QueueMover {
             }
             Request::PauseDeadLetters(group, id) => {
                 let known = self.pauses.lock().remove(&(*id, *group));
-                let mut pause = known
-                    .or_else(|| DeadLetterPause::begin(&self.groups.mirrored(*group)?.group))?;
+                let mut pause =
+                    known.or_else(|| DeadLetterPause::begin(&self.groups.hosted(*group)?.group))?;
                 let in_flight = pause.outstanding();
                 self.pauses.lock().insert((*id, *group), pause);
                 Some(in_flight as u64)
             }
             Request::Commit(group, step) => {
-                let (group, begun) = (&self.groups.mirrored(*group)?.group, leveret_host::now());
+                let (group, begun) = (&self.groups.hosted(*group)?.group, leveret_host::now());
                 loop {
                     match group.offer_step(step, self.base.now_ms()) {
                         StepState::Committed(messages) => return Some(messages),

@@ -85,7 +85,7 @@ impl QueueMover {
         for part in queues.chunks(SHARING_QUEUES_MAX) {
             let ids = Vec::from_iter(part.iter().map(|id| id.0));
             if leader == self.groups.id() {
-                bundles.extend(self.groups.mirrored(group)?.group.measure(&ids));
+                bundles.extend(self.groups.hosted(group)?.group.measure(&ids));
                 continue;
             }
             let request = Request::Measure(group, ids).encode();
@@ -137,6 +137,6 @@ impl QueueMover {
     /// The ids of the base groups.
     pub(crate) fn base_groups(&self) -> Vec<GroupId> {
         let groups = self.groups.base_groups().iter();
-        groups.map(|mirrored| mirrored.group.id()).collect()
+        groups.map(|hosted| hosted.group.id()).collect()
     }
 }

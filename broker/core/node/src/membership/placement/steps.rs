@@ -78,17 +78,18 @@ pub(crate) fn replica_step(
     let Some(running) = running else {
         let is_initial = initial().any(|initial| initial == member);
         let initial = initial().filter(|_| is_initial).collect();
-        return match replica.started {
-            _ if is_removed => None,
-            true if placed.holders().eq([node]) => {
-                Some(ReplicaStep::GiveUp(PlacementChange::Recreate {
-                    group,
-                    revision: placed.revision,
-                    nodes: vec![node],
-                }))
-            }
-            true => Some(ReplicaStep::Recover(member)),
-            false => Some(ReplicaStep::Start { member, initial }),
+        return if is_removed {
+            None
+        } else if !replica.started {
+            Some(ReplicaStep::Start { member, initial })
+        } else if placed.holders().eq([node]) {
+            Some(ReplicaStep::GiveUp(PlacementChange::Recreate {
+                group,
+                revision: placed.revision,
+                nodes: vec![node],
+            }))
+        } else {
+            Some(ReplicaStep::Recover(member))
         };
     };
     if admission_of(running.member) > admission {
@@ -96,11 +97,12 @@ pub(crate) fn replica_step(
         return None;
     }
     let inherits = placed.is_inherited && initial().next() == Some(member) && !is_removed;
-    let is_heir = match replica.started {
-        false => admission_of(running.member) + 1 == admission,
+    let is_heir = if replica.started {
         // The node has inherited before, so this replica is an older copy. It counts only if the
         // group has no other.
-        true => admission_of(running.member) < admission && placed.holders().eq([node]),
+        admission_of(running.member) < admission && placed.holders().eq([node])
+    } else {
+        admission_of(running.member) + 1 == admission
     };
     if inherits && is_heir {
         return Some(ReplicaStep::Inherit(member));
@@ -231,17 +233,18 @@ mod tests {
 
         fn change(&mut self, node: u64, adds: bool) {
             let (group, revision) = (GROUP, self.0.placed_group(GROUP).expect("placed").revision);
-            self.apply(match adds {
-                true => PlacementChange::Add {
+            self.apply(if adds {
+                PlacementChange::Add {
                     group,
                     revision,
                     node,
-                },
-                false => PlacementChange::Remove {
+                }
+            } else {
+                PlacementChange::Remove {
                     group,
                     revision,
                     node,
-                },
+                }
             });
         }
 

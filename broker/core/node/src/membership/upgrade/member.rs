@@ -77,9 +77,12 @@ impl Upgrade {
             }
             version
         };
-        let versions = members.iter().map(|member| match member.id == groups.id() {
-            true => self.own_version(),
-            false => version_of(member.id, &member.name),
+        let versions = members.iter().map(|member| {
+            if member.id == groups.id() {
+                self.own_version()
+            } else {
+                version_of(member.id, &member.name)
+            }
         });
         versions.collect()
     }
@@ -145,15 +148,20 @@ impl Upgrade {
         cluster: ClusterId,
         is_creator: bool,
     ) -> Result<(), UpgradeError> {
-        let range_of = |seed: &NodeAddress| match seed.name.as_str() == self.base.name() {
-            true => Some(self.own_range()),
-            false if is_creator => peers.versions_of(&seed.name),
-            false => peers.versions_of_member(&seed.name, cluster),
+        let range_of = |seed: &NodeAddress| {
+            if seed.name.as_str() == self.base.name() {
+                Some(self.own_range())
+            } else if is_creator {
+                peers.versions_of(&seed.name)
+            } else {
+                peers.versions_of_member(&seed.name, cluster)
+            }
         };
         let ranges: Vec<_> = seeds.iter().map(range_of).collect();
-        let version = match is_creator {
-            true => supported_by_all(&ranges).min(leveret_cluster::version::initial()),
-            false => self.required_data_version(&ranges),
+        let version = if is_creator {
+            supported_by_all(&ranges).min(leveret_cluster::version::initial())
+        } else {
+            self.required_data_version(&ranges)
         };
         peers.set_build(build());
         self.store_and_announce(peers, version).await

@@ -44,13 +44,14 @@ impl PasswordRules {
         if let Some(length) = self.length_min.filter(|min| (password.len() as u64) < *min) {
             return Err(PasswordError::TooShort(length));
         }
-        match self
+        if self
             .pattern
             .as_ref()
             .is_none_or(|pattern| pattern.is_match(password))
         {
-            true => Ok(()),
-            false => Err(PasswordError::NoMatch),
+            Ok(())
+        } else {
+            Err(PasswordError::NoMatch)
         }
     }
 

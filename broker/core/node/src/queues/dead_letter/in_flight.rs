@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::{GroupId, Notify};
 use leveret_host::Age;
 use leveret_queue::{Obstacle, Share};
-use leveret_replication::session::{Refused, Session};
+use leveret_replication::session::{GroupSession, Refused};
 use parking_lot::Mutex;
 
 use super::attempt::{Attempt, OnRefusal, Target};
@@ -61,7 +61,7 @@ impl InFlight {
     }
 
     /// Whether `group` is to get another letter. One that cannot wait in its source needs only room.
-    pub(super) fn admits(&self, group: GroupId, session: &Session, can_wait: bool) -> bool {
+    pub(super) fn admits(&self, group: GroupId, session: &GroupSession, can_wait: bool) -> bool {
         if can_wait && session.leader().is_none() {
             return false;
         }

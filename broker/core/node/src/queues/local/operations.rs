@@ -88,9 +88,10 @@ impl QueueGroup {
     ) -> (ControlFlow<Option<GetResult>>, FollowUp) {
         self.slice("get", id, |machine, store, effects| {
             let got = machine.get(id, holder, now_ms, store, effects);
-            match std::mem::take(&mut effects.is_unfinished) {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(got),
+            if std::mem::take(&mut effects.is_unfinished) {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(got)
             }
         })
     }

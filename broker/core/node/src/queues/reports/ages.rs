@@ -93,9 +93,10 @@ impl QueueReports {
     /// Like [`Self::oldest_ages`], for the whole cluster.
     pub fn oldest_ages_everywhere(&self, only: Option<QueueId>) -> FxHashMap<QueueId, u64> {
         let ages = self.oldest_ages(only);
-        match only.is_none() || ages.is_empty() {
-            true => self.gather(QueueQuery::OldestAges { only }, ages),
-            false => ages,
+        if only.is_none() || ages.is_empty() {
+            self.gather(QueueQuery::OldestAges { only }, ages)
+        } else {
+            ages
         }
     }
 }

@@ -108,8 +108,8 @@ impl QueueReports {
         let mut lengths = BTreeMap::new();
         let cluster = self.queues.cluster();
         let groups = cluster.iter().flat_map(|parts| parts.groups.all_groups());
-        for mirrored in groups.filter(|mirrored| mirrored.raft.get().is_some()) {
-            mirrored.group.inspect_replica(|replica| {
+        for hosted in groups.filter(|hosted| hosted.raft.get().is_some()) {
+            hosted.group.inspect_replica(|replica| {
                 for (id, queue) in replica.queues() {
                     // A moving queue is in two groups.
                     let length: &mut u64 = lengths.entry(id).or_default();

@@ -69,9 +69,10 @@ fn key_text(key: &[u8]) -> String {
     for chunk in key.utf8_chunks() {
         for c in chunk.valid().chars() {
             let is_special = matches!(c, '\\' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            match is_special || c.is_control() {
-                true => text += &c.to_string().as_bytes().escape_ascii().to_string(),
-                false => text.push(c),
+            if is_special || c.is_control() {
+                text += &c.to_string().as_bytes().escape_ascii().to_string()
+            } else {
+                text.push(c)
             }
         }
         text += &chunk.invalid().escape_ascii().to_string();

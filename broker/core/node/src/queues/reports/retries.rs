@@ -63,9 +63,10 @@ impl QueueReports {
     /// Like [`Self::retry_reports`], for all queues of the cluster. Blocks, so runtime threads must
     /// not call it.
     pub fn retry_reports_everywhere(&self) -> FxHashMap<QueueId, RetryReport> {
-        match self.may_have_retries() {
-            true => self.gather(QueueQuery::Retries, self.retry_reports()),
-            false => FxHashMap::default(),
+        if self.may_have_retries() {
+            self.gather(QueueQuery::Retries, self.retry_reports())
+        } else {
+            FxHashMap::default()
         }
     }
 }

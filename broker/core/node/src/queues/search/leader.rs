@@ -153,9 +153,10 @@ impl Finder {
         } = collector;
         if let (Mode::Reserve(job), false) = (scan.mode, picks.is_empty()) {
             let now_ms = self.base.now_ms();
-            let until_ms = match self.queues.is_replicated() {
-                true => now_ms + RESERVATION_MS,
-                false => now_ms + STANDALONE_RESERVATION_MS,
+            let until_ms = if self.queues.is_replicated() {
+                now_ms + RESERVATION_MS
+            } else {
+                now_ms + STANDALONE_RESERVATION_MS
             };
             let reserved = group.change(now_ms, |machine, effects| {
                 let picks = (&picks[..], &overheads[..]);

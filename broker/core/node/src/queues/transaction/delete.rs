@@ -12,7 +12,7 @@ use leveret_cluster::{GroupId, is_placed};
 use leveret_queue::QueueId;
 use leveret_queue::transaction::TransactionId;
 use leveret_replication::leader::PAUSE_MS;
-use leveret_replication::session::Session;
+use leveret_replication::session::GroupSession;
 use leveret_replication::{QueueReply, Reply, StepAction};
 use leveret_topology::QueueInfo;
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,7 @@ const ROUND: Duration = Duration::from_millis(PAUSE_MS / 5);
 pub(in crate::queues) struct ConditionalDelete {
     pub queues: Arc<Queues>,
     /// The session with the queue's group.
-    pub session: Arc<Session>,
+    pub session: Arc<GroupSession>,
     pub queue: QueueId,
     pub if_empty: bool,
     pub if_unused: bool,

@@ -131,9 +131,10 @@ impl Account {
         if self.groups.values().all(Option::is_some) {
             self.await_until_ms = 0;
         }
-        let cause = match self.used() > self.max_bytes {
-            true => Some(Cause::Above(self.max_bytes)),
-            false => (now_ms < self.await_until_ms).then_some(Cause::Unmeasured),
+        let cause = if self.used() > self.max_bytes {
+            Some(Cause::Above(self.max_bytes))
+        } else {
+            (now_ms < self.await_until_ms).then_some(Cause::Unmeasured)
         };
         match cause {
             Some(cause) => self.block(cause, blocker, now_ms),

@@ -56,9 +56,10 @@ impl Group {
         }
         let mut changed = changed_queues(handle, &mut self.cursor)?;
         changed.ids.extend(added);
-        match changed.is_complete || !self.is_served {
-            true => changed.ids = self.queues.keys().copied().collect(),
-            false => changed.ids.retain(|id| self.queues.contains_key(id)),
+        if changed.is_complete || !self.is_served {
+            changed.ids = self.queues.keys().copied().collect()
+        } else {
+            changed.ids.retain(|id| self.queues.contains_key(id))
         }
         for ids in changed.ids.chunks(SLICE_QUEUES) {
             handle.with_machine(|machine| {
@@ -91,9 +92,10 @@ impl Group {
         let depth = queue
             .filter(|_| size.bodies == 0)
             .map(|queue| queue.depth());
-        match depth.is_some_and(|depth| depth.consumers > 0 && depth.ready + depth.unacked == 0) {
-            true => share.drained.insert(id),
-            false => share.drained.remove(&id),
+        if depth.is_some_and(|depth| depth.consumers > 0 && depth.ready + depth.unacked == 0) {
+            share.drained.insert(id)
+        } else {
+            share.drained.remove(&id)
         };
     }
 }

@@ -183,9 +183,10 @@ pub fn check(
         )?;
         return Ok(Verdict::Damaged);
     }
-    let effects = match is_member {
-        true => replay::Effects::default(),
-        false => replay::run(data_dir, &checkpoints, &mut survey, covered.from)?,
+    let effects = if is_member {
+        replay::Effects::default()
+    } else {
+        replay::run(data_dir, &checkpoints, &mut survey, covered.from)?
     };
     let ledger = Ledger::open(Arc::clone(disk), data_dir);
     list(out, "Losses that are not acknowledged:", &ledger.losses())?;

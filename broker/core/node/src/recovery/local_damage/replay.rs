@@ -32,9 +32,12 @@ impl ReplayedDamage {
         self.end().map_or(u64::MAX, |end| {
             let segments = journal.segments();
             let later = segments.iter().filter(|it| it.id >= end.segment());
-            let bytes = later.map(|it| match it.id == end.segment() {
-                true => it.bytes_used.saturating_sub(end.offset().into()),
-                false => it.bytes_used,
+            let bytes = later.map(|it| {
+                if it.id == end.segment() {
+                    it.bytes_used.saturating_sub(end.offset().into())
+                } else {
+                    it.bytes_used
+                }
             });
             bytes.sum()
         })

@@ -124,9 +124,10 @@ impl Scrubber {
         for segment in due {
             let attempt = self.examine(resolver, segment);
             (unreadable, resolved) = (unreadable + attempt.unreadable, resolved + attempt.resolved);
-            match attempt.is_postponed || attempt.resolved < attempt.unreadable {
-                true => *resolver.pending.entry(segment).or_default() += 1,
-                false => drop(resolver.pending.remove(&segment)),
+            if attempt.is_postponed || attempt.resolved < attempt.unreadable {
+                *resolver.pending.entry(segment).or_default() += 1;
+            } else {
+                resolver.pending.remove(&segment);
             }
         }
         // A repair may need the log, so the purge starts only while no segment is pending.

@@ -76,9 +76,10 @@ impl Scrubber {
     /// The node stops, or a file cannot be opened.
     pub fn scrub(&self, full_speed: bool) -> Result<ScrubReport, DamageError> {
         let _scrubbing = self.scrubbing.lock();
-        let rate = match full_speed {
-            true => u64::MAX,
-            false => self.base.config.journal.scrub.bytes_per_second,
+        let rate = if full_speed {
+            u64::MAX
+        } else {
+            self.base.config.journal.scrub.bytes_per_second
         };
         self.scrub_all(rate, &|time| {
             leveret_host::thread::sleep(time);
@@ -171,9 +172,10 @@ impl Scrubber {
         let dir = data_dir.join("checkpoints");
         let mut found = Vec::new();
         for name in checkpoint::list(disk, &dir)? {
-            let read = match name == super::offline::VERSION_CHECKPOINT {
-                true => leveret_cluster::version::read(disk, data_dir).map(|_| None),
-                false => checkpoint::read(disk, &dir, &name),
+            let read = if name == super::offline::VERSION_CHECKPOINT {
+                leveret_cluster::version::read(disk, data_dir).map(|_| None)
+            } else {
+                checkpoint::read(disk, &dir, &name)
             };
             match read {
                 Ok(read) => pace.take(read.map_or(0, |file| file.data.len() as u64))?,

@@ -110,25 +110,26 @@ impl Repair {
             }
             Fetch::Messages { group, queue, seqs } => {
                 let (raft, committed) = (running(group)?, take_committed(request));
-                let mirrored = self.groups.mirrored(group).ok_or(AnswerError::NoQueues)?;
+                let hosted = self.groups.hosted(group).ok_or(AnswerError::NoQueues)?;
                 let copies = if raft.awaits_snapshot() && !committed.is_empty() {
                     // This member will never apply its further entries, so it answers from them.
                     let (log, proven) = (raft.log(), proven_entries(raft.log(), &committed));
                     let entries =
                         proven.filter_map(|index| log.with_index(|log| log.location_of(index)));
-                    mirrored.group.copies_with_unapplied(queue, seqs, entries)?
+                    hosted.group.copies_with_unapplied(queue, seqs, entries)?
                 } else {
                     // An entry that is not applied yet may hold a good copy.
                     let first = unapplied_end(&raft, queue).unwrap_or(Seq::MAX);
-                    mirrored.group.copies_and_missing(queue, seqs, first)?
+                    hosted.group.copies_and_missing(queue, seqs, first)?
                 };
                 Ok(copies.encode())
             }
             Fetch::Report { group } => {
                 let raft = running(group)?;
-                match self.groups.is_listed(&self.base.topology(), &raft) {
-                    true => Ok(Report::of(&raft).encode()),
-                    false => Err(AnswerError::BeingReplaced(group)),
+                if self.groups.is_listed(&self.base.topology(), &raft) {
+                    Ok(Report::of(&raft).encode())
+                } else {
+                    Err(AnswerError::BeingReplaced(group))
                 }
             }
         }
@@ -200,12 +201,12 @@ impl Repair {
         mut seqs: Range<Seq>,
     ) -> Restored {
         let mut restored = Restored::default();
-        let Some(mirrored) = self.groups.mirrored(group) else {
+        let Some(hosted) = self.groups.hosted(group) else {
             return restored;
         };
         while !seqs.is_empty() {
             // The local read settles what is still missing, and bounds the size of one step.
-            let Ok(own) = mirrored.group.copies(queue, seqs.clone()) else {
+            let Ok(own) = hosted.group.copies(queue, seqs.clone()) else {
                 break;
             };
             let Some(first) = own.unreadable.first().map(|range| range.start) else {
@@ -213,8 +214,8 @@ impl Repair {
                 continue;
             };
             let wanted = first..own.end;
-            let mut committed = mirrored.group.entries_holding(queue, wanted.clone());
-            if let Some(raft) = mirrored.raft.get() {
+            let mut committed = hosted.group.entries_holding(queue, wanted.clone());
+            if let Some(raft) = hosted.raft.get() {
                 committed.extend(raft.log().with_index(|log| log.purged()));
                 committed.extend(raft.covered().applied);
             }
@@ -233,7 +234,7 @@ impl Repair {
                 break;
             }
             let end = answers.iter().fold(own.end, |end, a| end.min(a.end));
-            let stored = match mirrored.group.restore_copies(queue, &own, &answers) {
+            let stored = match hosted.group.restore_copies(queue, &own, &answers) {
                 Ok(messages) => messages,
                 Err(error) => {
                     tracing::debug!(group, %error, "cannot store fetched messages; retrying");

@@ -94,9 +94,10 @@ impl Repair {
                 true if !standing.trusts(peer) => SHORT_INTERVAL,
                 _ => STATUS_INTERVAL,
             };
-            let mut interval = match standing.held().is_empty() {
-                true => STATUS_INTERVAL,
-                false => SHORT_INTERVAL,
+            let mut interval = if standing.held().is_empty() {
+                STATUS_INTERVAL
+            } else {
+                SHORT_INTERVAL
             };
             asking.retain(|peer, _| others.contains(peer));
             for &peer in &others {
@@ -117,9 +118,10 @@ impl Repair {
             }
             let is_awaited = (standing.has_unsaved_boot() && !self.groups.is_ready())
                 || (was_recovering && !standing.is_recovering());
-            let pause = match is_awaited {
-                true => CONNECT_POLL_INTERVAL,
-                false => STATUS_INTERVAL,
+            let pause = if is_awaited {
+                CONNECT_POLL_INTERVAL
+            } else {
+                STATUS_INTERVAL
             };
             if let Some(unsaved) = unsaved.filter(|_| saving.is_due(pause)) {
                 saving.run(leveret_host::spawn_blocking(move || {

@@ -172,12 +172,14 @@ impl Repair {
             let replica = topology.placed_group(group).and_then(|g| g.replica(own));
             replica.is_some_and(|replica| replica.started)
         };
-        match logged.is_empty() {
+        if !logged.is_empty() {
+            is_resumed || has_run_before
+        } else if is_resumed && is_durable(group) {
             // The disk may be a copy from before the first snapshot, which only a peer can reveal.
-            true if is_resumed && is_durable(group) => true,
+            true
+        } else {
             // Damage may have taken the whole log. No leader would refill that of an only replica.
-            true => (is_resumed || has_run_before) && standing.is_recovering(),
-            false => is_resumed || has_run_before,
+            (is_resumed || has_run_before) && standing.is_recovering()
         }
     }
 
@@ -195,7 +197,7 @@ impl Repair {
             return;
         }
         for key @ (group, member) in standing.held() {
-            let raft = match self.groups.mirrored(group).and_then(|m| m.raft.get()) {
+            let raft = match self.groups.hosted(group).and_then(|m| m.raft.get()) {
                 Some(raft) if raft.member() == member => raft,
                 // The member may be starting.
                 None if !self.holders.is_outside(group) => continue,

@@ -33,7 +33,7 @@ use crate::replicas::degraded_nodes::policy::{Candidate, Cause};
 use crate::replicas::degraded_nodes::slow::{Probation, SAMPLE_INTERVAL, Sample};
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::{Majorities, WaitingLog};
-use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::groups::{Groups, Holders, HostedGroup};
 use crate::replicas::leadership::Leadership;
 use crate::replicas::rpc::PeerRpc;
 
@@ -190,7 +190,7 @@ impl DegradedNodes {
             healthy.remove(&id);
         }
         // The leader and the durability class of each queue group.
-        let led = |m: &Mirrored| Some((m.session.leader()?.node, is_durable(m.group.id())));
+        let led = |m: &HostedGroup| Some((m.session.leader()?.node, is_durable(m.group.id())));
         let mut leaders: Vec<(u64, bool)> = self.groups.all_groups().filter_map(led).collect();
         for raft in own {
             let class = is_durable(raft.group());

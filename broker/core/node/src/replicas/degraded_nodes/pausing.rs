@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 use crate::replicas::degraded_nodes::policy::{Content, members_to_pause, refresh_limit};
 use crate::replicas::degraded_nodes::{DegradedNodes, decode_words, encode_words};
-use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::HostedGroup;
 use crate::replicas::groups::member_ids::member;
 use crate::replicas::rpc::kind;
 
@@ -190,8 +190,8 @@ async fn compact_log(raft: &NodeGroup) {
     }
 }
 
-async fn content(mirrored: &Mirrored) -> Option<Content> {
-    let group = Arc::clone(&mirrored.group);
+async fn content(hosted: &HostedGroup) -> Option<Content> {
+    let group = Arc::clone(&hosted.group);
     let sum = move || {
         let mut segments = BTreeMap::new();
         group.live(&mut segments);
@@ -206,14 +206,14 @@ async fn content(mirrored: &Mirrored) -> Option<Content> {
 /// Runs one round of reports and refreshes, then rests.
 async fn upkeep(degraded: Arc<DegradedNodes>) {
     let begun = leveret_host::now();
-    for mirrored in degraded.groups.all_groups().collect::<Vec<_>>() {
-        let Some(raft) = mirrored.raft.get() else {
+    for hosted in degraded.groups.all_groups().collect::<Vec<_>>() {
+        let Some(raft) = hosted.raft.get() else {
             continue;
         };
         if matches!(raft.role(), Role::Leading { .. }) {
-            refresh(&degraded, mirrored, &raft).await;
+            refresh(&degraded, hosted, &raft).await;
         } else if degraded.base.alarms().memory() || degraded.base.alarms().disk() {
-            report(&degraded, mirrored, &raft).await;
+            report(&degraded, hosted, &raft).await;
         }
     }
 
@@ -221,11 +221,11 @@ async fn upkeep(degraded: Arc<DegradedNodes>) {
 }
 
 /// On a leader: sends a snapshot to each paused member that it would shrink.
-async fn refresh(degraded: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
+async fn refresh(degraded: &DegradedNodes, hosted: &HostedGroup, raft: &NodeGroup) {
     for member in raft.paused() {
         let reports = &degraded.replicas;
         if let Some(report) = reports.take_new(raft.group(), node_of(member))
-            && let Some(own) = content(mirrored).await
+            && let Some(own) = content(hosted).await
             && let Some(bytes_max) = refresh_limit(report.content, own, report.free_bytes)
         {
             compact_log(raft).await;
@@ -236,10 +236,10 @@ async fn refresh(degraded: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup
 
 /// On a follower with an alarm: tells the peers what its replica holds. If the disk is low, it also
 /// gives up the applied log that it keeps for other members.
-async fn report(degraded: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
+async fn report(degraded: &DegradedNodes, hosted: &HostedGroup, raft: &NodeGroup) {
     let store = Arc::clone(degraded.base.store());
     let space = leveret_host::spawn_blocking(move || store.journal().space()).await;
-    let (Ok(Ok(space)), Some(content)) = (space, content(mirrored).await) else {
+    let (Ok(Ok(space)), Some(content)) = (space, content(hosted).await) else {
         return;
     };
     let applied_index = raft.figures().applied_index;

@@ -113,9 +113,10 @@ impl Failover {
         let completed = self.log.lock().complete(leveret_host::now());
         if let Some((took, peers)) = completed {
             let names: Vec<String> = peers.iter().map(|id| self.rpc.peer_name(*id)).collect();
-            let except = match self.majorities.has_waiting_groups() {
-                true => " whose groups have a majority",
-                false => "",
+            let except = if self.majorities.has_waiting_groups() {
+                " whose groups have a majority"
+            } else {
+                ""
             };
             tracing::info!(
                 peer = %names.join(","),

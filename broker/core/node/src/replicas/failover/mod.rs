@@ -126,9 +126,9 @@ impl Failover {
         self.rpc.fail_requests_to(node);
         self.base.blocker.set_peer_alarms(node, false, false);
         let now_ms = self.base.now_ms();
-        for mirrored in self.groups.all_groups() {
-            mirrored.not_led_by(node);
-            mirrored.group.stop_awaiting(node, now_ms);
+        for hosted in self.groups.all_groups() {
+            hosted.not_led_by(node);
+            hosted.group.stop_awaiting(node, now_ms);
         }
         self.groups.proposals().clear_leader_on(node);
     }
@@ -159,8 +159,8 @@ impl Failover {
                 // The node can reattach for as long as it has a lease.
                 let was_released = lost.released.remove(&node);
                 if lost.suspended.insert(node) && !was_released {
-                    for mirrored in self.groups.all_groups() {
-                        mirrored.group.suspend_node(node, self.base.now_ms());
+                    for hosted in self.groups.all_groups() {
+                        hosted.group.suspend_node(node, self.base.now_ms());
                     }
                 }
             } else if lost.released.insert(node) {
@@ -172,8 +172,8 @@ impl Failover {
     /// Releases the consumers and unacked messages of a node's connections.
     pub(crate) fn release_consumers(&self, node: u64) {
         let now_ms = self.base.now_ms();
-        for mirrored in self.groups.all_groups() {
-            mirrored.group.node_down(node, now_ms);
+        for hosted in self.groups.all_groups() {
+            hosted.group.node_down(node, now_ms);
         }
     }
 
@@ -257,10 +257,10 @@ impl Failover {
     /// Handles a metadata snapshot by making up for the side effects of the commands that it
     /// skipped.
     pub(crate) fn metadata_replaced(&self) {
-        for mirrored in self.groups.all_groups() {
+        for hosted in self.groups.all_groups() {
             // The set of queues may have changed, so the leader starts a new era.
-            if mirrored.group.leader_term() > 0 {
-                mirrored.group.step_down();
+            if hosted.group.leader_term() > 0 {
+                hosted.group.step_down();
             }
         }
         let is_down = {

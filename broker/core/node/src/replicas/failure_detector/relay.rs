@@ -68,9 +68,10 @@ impl RelaySelector {
         }
         let relay = *candidates.get(state.tries % candidates.len().max(1))?;
         state.tries += 1;
-        let timeout = match self.is_busy {
-            true => BUSY_ATTEMPT_TIMEOUT,
-            false => ATTEMPT_TIMEOUT,
+        let timeout = if self.is_busy {
+            BUSY_ATTEMPT_TIMEOUT
+        } else {
+            ATTEMPT_TIMEOUT
         };
         state.next = now + timeout + self.handshake * 2;
         Some(relay)

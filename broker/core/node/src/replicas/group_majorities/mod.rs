@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::Base;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
-use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::groups::{Groups, Holders, HostedGroup};
 use crate::replicas::rpc::PeerRpc;
 
 /// A change of the waiting groups is logged once it has lasted this long.
@@ -94,8 +94,8 @@ impl Majorities {
         !self.waiting.lock().is_empty()
     }
 
-    pub(crate) fn is_led_or_waiting(&self, mirrored: &Mirrored) -> bool {
-        mirrored.session.leader().is_some() || self.is_waiting(mirrored.group.id())
+    pub(crate) fn is_led_or_waiting(&self, hosted: &HostedGroup) -> bool {
+        hosted.session.leader().is_some() || self.is_waiting(hosted.group.id())
     }
 
     /// Whether this node may accept clients again after it had none: it knows the leaders of the

@@ -164,10 +164,12 @@ impl Majorities {
             .moves()
             .of_group(group.id)
             .is_some_and(|open| open.target == group.id);
-        let whole = match is_placed(group.id) {
-            true if is_target => format!("group {}, to which queues are moving", group.id),
-            true => format!("group {}", group.id),
-            false => format!("the cluster's {} nodes", shortfall.voters),
+        let whole = if !is_placed(group.id) {
+            format!("the cluster's {} nodes", shortfall.voters)
+        } else if is_target {
+            format!("group {}, to which queues are moving", group.id)
+        } else {
+            format!("group {}", group.id)
         };
         format!("without this node there would be no majority of {whole}: {advice}")
     }

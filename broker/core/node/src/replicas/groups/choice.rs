@@ -21,9 +21,10 @@ impl Groups {
     }
 
     pub(crate) fn groups_of_class(&self, durable: bool) -> Range<GroupId> {
-        let first = match durable {
-            true => MIRRORED_DURABLE,
-            false => MIRRORED_TRANSIENT,
+        let first = if durable {
+            MIRRORED_DURABLE
+        } else {
+            MIRRORED_TRANSIENT
         };
         first..first + self.groups_per_class.max(1)
     }
@@ -41,7 +42,7 @@ impl Groups {
     /// groups, and all queues of its clients would stay in those few.
     pub(crate) fn own_groups(&self, durable: bool) -> Vec<GroupId> {
         let groups = self.groups_of_class(durable);
-        let groups = groups.filter_map(|group| self.mirrored(group));
+        let groups = groups.filter_map(|group| self.hosted(group));
         let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leader_term() > 0);
         let mut led: LiteMap<u64, usize> = LiteMap::new();
         for leader in others.iter().filter_map(|m| m.session.leader()) {
@@ -49,6 +50,6 @@ impl Groups {
         }
         let has_share = led.values().all(|count| *count <= own.len() + 1);
         let own = own.iter().filter(|_| has_share);
-        own.map(|mirrored| mirrored.group.id()).collect()
+        own.map(|hosted| hosted.group.id()).collect()
     }
 }

@@ -15,7 +15,7 @@ use crate::Base;
 use crate::base::topology::lives_up;
 use crate::replicas::groups::directory::Directory;
 use crate::replicas::groups::member_ids::{must_not_lead, must_not_lead_group};
-use crate::replicas::groups::{Groups, Mirrored};
+use crate::replicas::groups::{Groups, HostedGroup};
 
 /// Retry interval for a report to the table.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,9 +62,9 @@ impl Holders {
     /// Tells all queue groups that a node has started with a new boot number.
     pub fn node_up(&self, process: SessionId) {
         let now_ms = self.base.now_ms();
-        for mirrored in self.groups.all_groups() {
-            mirrored.group.node_up(process, now_ms);
-            mirrored.session.node_restarted(process.node);
+        for hosted in self.groups.all_groups() {
+            hosted.group.node_up(process, now_ms);
+            hosted.session.node_restarted(process.node);
         }
         self.groups.proposals().node_restarted(process.node);
     }
@@ -74,7 +74,7 @@ impl Holders {
         if group == METADATA_GROUP {
             return self.groups.voters();
         }
-        let raft = self.groups.mirrored(group).and_then(|m| m.raft.get());
+        let raft = self.groups.hosted(group).and_then(|m| m.raft.get());
         let logged = raft.map(|raft| raft.membership().voter_ids().map(node_of).collect());
         let listed = || {
             let topology = self.base.topology();
@@ -91,8 +91,8 @@ impl Holders {
     /// changed.
     pub(crate) fn nodes_changed(&self) {
         let up = lives_up(&self.base.topology());
-        for mirrored in self.groups.all_groups() {
-            mirrored.group.nodes_up(up.clone(), self.base.now_ms());
+        for hosted in self.groups.all_groups() {
+            hosted.group.nodes_up(up.clone(), self.base.now_ms());
         }
         self.directory.changed();
     }
@@ -105,14 +105,14 @@ impl Holders {
 
     /// Whether every replica that this node should have is running.
     pub(crate) fn runs_all_replicas(&self) -> bool {
-        let runs = |mirrored: &Mirrored| mirrored.raft.get().is_some();
+        let runs = |hosted: &HostedGroup| hosted.raft.get().is_some();
         let topology = self.base.topology();
         let mut held = topology.placed_groups();
         self.groups.base_groups().iter().all(runs)
             && (self.groups.is_ready() || !topology.has_placement())
             && held.all(|(group, placed)| {
                 placed.replica(self.groups.id()).is_none()
-                    || self.groups.mirrored(group).is_some_and(runs)
+                    || self.groups.hosted(group).is_some_and(runs)
             })
     }
 

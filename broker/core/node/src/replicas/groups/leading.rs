@@ -13,7 +13,7 @@ use leveret_replication::proposals::entry_head;
 use leveret_replication::session::Leader;
 use leveret_storage::Histogram;
 
-use crate::replicas::groups::{Groups, Mirrored};
+use crate::replicas::groups::{Groups, HostedGroup};
 
 impl Groups {
     /// This node as leader of the metadata group; `None` if it does not lead it.
@@ -33,8 +33,8 @@ impl Groups {
 
     /// This node as leader of `group`; `None` if it does not lead it.
     pub(crate) fn own_leader(&self, group: GroupId) -> Option<Leader> {
-        match self.mirrored(group) {
-            Some(mirrored) => mirrored.group.leader(),
+        match self.hosted(group) {
+            Some(hosted) => hosted.group.leader(),
             None if group == METADATA_GROUP => self.metadata_leader(),
             None => None,
         }
@@ -43,17 +43,17 @@ impl Groups {
     /// Whether this node's leader lease for the group is valid. No other node then delivers the
     /// same messages. A read needs more, because followers whose connections are refused elect
     /// another leader at once.
-    pub(crate) fn has_leader_lease(&self, mirrored: &Mirrored) -> bool {
+    pub(crate) fn has_leader_lease(&self, hosted: &HostedGroup) -> bool {
         let now_ms = self.started.age().as_millis() as u64;
-        if now_ms < mirrored.lease_until_ms.load(Ordering::Relaxed) {
+        if now_ms < hosted.lease_until_ms.load(Ordering::Relaxed) {
             return true;
         }
-        let age = mirrored.raft.get().and_then(|raft| raft.quorum_age());
+        let age = hosted.raft.get().and_then(|raft| raft.quorum_age());
         let Some(left) = age.and_then(|age| LEADER_LEASE.checked_sub(age)) else {
             return false;
         };
         let until_ms = now_ms + left.as_millis() as u64;
-        mirrored.lease_until_ms.store(until_ms, Ordering::Relaxed);
+        hosted.lease_until_ms.store(until_ms, Ordering::Relaxed);
         now_ms < until_ms
     }
 
@@ -92,7 +92,7 @@ impl Groups {
 
     /// Whether this node knows a leader for every group.
     pub(crate) fn knows_all_leaders(&self) -> bool {
-        let led = |m: &Mirrored| m.session.leader().is_some();
+        let led = |m: &HostedGroup| m.session.leader().is_some();
         self.proposals.leader().is_some() && self.groups.iter().all(led)
     }
 

@@ -2,7 +2,7 @@
 
 use leveret_cluster::raft::group::RaftGroup;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::state_machine::Machine;
+use leveret_cluster::raft::state_machine::ReplicatedState;
 use leveret_cluster::raft::types::{
     MemberId, generation_of, lasting_term, member_of, with_admission,
 };
@@ -29,7 +29,7 @@ pub(crate) fn member(topology: &Topology, group: GroupId, node: &NodeInfo) -> Me
 
 /// Whether this node has no usable log of the group: it is uninitialised, a learner, or not yet a
 /// voter in every configuration.
-pub fn lacks_log<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> bool {
+pub fn lacks_log<R: AsyncRuntime, M: ReplicatedState>(raft: &RaftGroup<R, M>) -> bool {
     let membership = raft.membership();
     let configs = membership.get_joint_config();
     configs.is_empty() || !configs.iter().all(|voters| voters.contains(&raft.member()))

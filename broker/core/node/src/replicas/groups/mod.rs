@@ -8,10 +8,10 @@ pub(crate) mod directory;
 pub(crate) mod electable;
 pub(crate) mod generations;
 mod holders;
+mod hosted;
 mod leading;
 pub(crate) mod log_reports;
 pub(crate) mod member_ids;
-mod mirrored;
 mod placed;
 pub(crate) mod raft_slot;
 mod rounds;
@@ -34,7 +34,7 @@ use leveret_cluster::{
 use leveret_host::Age;
 use leveret_queue::SessionId;
 use leveret_replication::proposals::{Carrier, OnOutcome, Proposals};
-use leveret_replication::session::Session;
+use leveret_replication::session::GroupSession;
 use leveret_replication::{BodyStore, Forwarding, GroupHost, Transport};
 use leveret_topology::{Command, Outcome, Refusal, Topology};
 use litemap::LiteMap;
@@ -48,7 +48,7 @@ use crate::replicas::groups::rounds::Rounds;
 use crate::replicas::groups::worker_load::WorkerLoad;
 
 pub use holders::Holders;
-pub(crate) use mirrored::Mirrored;
+pub(crate) use hosted::HostedGroup;
 
 /// Timeout for shutting down the Raft groups.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ pub struct Groups {
     /// Number of queue groups per durability class.
     groups_per_class: u32,
     /// The base groups, which are on every node.
-    groups: Vec<Mirrored>,
+    groups: Vec<HostedGroup>,
     placed: PlacedHandles,
     /// The rounds of proposals of the non-durable and of the durable groups.
     rounds: [Arc<Rounds>; 2],
@@ -121,7 +121,7 @@ impl Groups {
         generations: Generations,
     ) -> Arc<Groups> {
         let ids = Groups::base_ids(groups_per_class);
-        let groups = ids.map(|id| Mirrored::new(id, session, bodies, &transport));
+        let groups = ids.map(|id| HostedGroup::new(id, session, bodies, &transport));
         Arc::new(Groups {
             session,
             groups_per_class,
@@ -172,7 +172,7 @@ impl Groups {
 
     /// The queue group with this id.
     #[inline]
-    pub(crate) fn mirrored(&self, group: GroupId) -> Option<&Mirrored> {
+    pub(crate) fn hosted(&self, group: GroupId) -> Option<&HostedGroup> {
         if leveret_cluster::is_placed(group) {
             return self.placed(group);
         }
@@ -184,14 +184,14 @@ impl Groups {
     }
 
     /// The base groups, the durable ones first. See also [`Self::all_groups`].
-    pub(crate) fn base_groups(&self) -> &[Mirrored] {
+    pub(crate) fn base_groups(&self) -> &[HostedGroup] {
         &self.groups
     }
 
     /// This node's session with a group.
     #[inline]
-    pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
-        self.mirrored(group).map(|m| &m.session)
+    pub fn session(&self, group: GroupId) -> Option<&Arc<GroupSession>> {
+        self.hosted(group).map(|m| &m.session)
     }
 
     /// The Raft instances that run on this node, the metadata group first.
@@ -260,10 +260,12 @@ impl Groups {
 
     /// This node's member id in the given generation of a group.
     pub(crate) fn own_member(&self, group: GroupId, generation: u32) -> MemberId {
-        match is_durable(group) {
-            true if is_placed(group) => member_of(generation, self.id(), 0),
-            true => member_of(0, self.id(), 0),
-            false => member_of(generation, self.id(), self.generations.epoch()),
+        if !is_durable(group) {
+            member_of(generation, self.id(), self.generations.epoch())
+        } else if is_placed(group) {
+            member_of(generation, self.id(), 0)
+        } else {
+            member_of(0, self.id(), 0)
         }
     }
 
@@ -285,8 +287,8 @@ impl Groups {
 
     /// Retries what the leaders could not do earlier, and cancels the [orphans](Self::orphans).
     pub(crate) fn tick(&self) {
-        for mirrored in self.all_groups() {
-            mirrored.group.retry_blocked_actions();
+        for hosted in self.all_groups() {
+            hosted.group.retry_blocked_actions();
         }
         for (group, slot) in self.orphans.take() {
             if let Some(session) = self.session(group) {
@@ -297,8 +299,8 @@ impl Groups {
 
     /// Tells all sessions that the clients were disconnected because this node is cut off.
     pub fn clients_left(&self) {
-        for mirrored in self.all_groups() {
-            mirrored.session.clients_disconnected();
+        for hosted in self.all_groups() {
+            hosted.session.clients_disconnected();
         }
     }
 

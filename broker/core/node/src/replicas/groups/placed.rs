@@ -7,7 +7,7 @@ use leveret_cluster::{BASE_GROUPS_MAX, GROUPS_END, GroupId, MIRRORED_DURABLE, MI
 use leveret_replication::BodyStore;
 use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
 
-use crate::replicas::groups::{GroupTransport, Groups, Mirrored};
+use crate::replicas::groups::{GroupTransport, Groups, HostedGroup};
 
 const _: () = assert!(
     PLACED_DURABLE.start == MIRRORED_DURABLE + BASE_GROUPS_MAX
@@ -19,7 +19,7 @@ const _: () = assert!(
 /// The handles of one range of ids. A handle is created at its first use and never dropped.
 struct Slots {
     first: GroupId,
-    slots: Box<[OnceLock<Box<Mirrored>>]>,
+    slots: Box<[OnceLock<Box<HostedGroup>>]>,
     /// No slot from this position on is filled.
     used: AtomicUsize,
 }
@@ -33,9 +33,9 @@ impl Slots {
         }
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Mirrored> {
+    fn iter(&self) -> impl Iterator<Item = &HostedGroup> {
         let used = self.slots.iter().take(self.used.load(Ordering::Acquire));
-        used.filter_map(|slot| slot.get().map(|mirrored| &**mirrored))
+        used.filter_map(|slot| slot.get().map(|hosted| &**hosted))
     }
 }
 
@@ -62,24 +62,25 @@ impl Groups {
     /// The handle on a placed group. It is created on demand, because a client or a peer may name
     /// the group as soon as any node has applied the command that creates it.
     #[inline]
-    pub(super) fn placed(&self, group: GroupId) -> Option<&Mirrored> {
+    pub(super) fn placed(&self, group: GroupId) -> Option<&HostedGroup> {
         let handles = &self.placed;
-        let slots = match leveret_cluster::is_durable(group) {
-            true => &handles.durable,
-            false => &handles.transient,
+        let slots = if leveret_cluster::is_durable(group) {
+            &handles.durable
+        } else {
+            &handles.transient
         };
         let at = group.checked_sub(slots.first)? as usize;
-        let mirrored = slots.slots.get(at)?.get_or_init(|| {
+        let hosted = slots.slots.get(at)?.get_or_init(|| {
             slots.used.fetch_max(at + 1, Ordering::AcqRel);
             let (bodies, transport) = (&handles.bodies, &handles.transport);
-            Box::new(Mirrored::new(group, self.session, bodies, transport))
+            Box::new(HostedGroup::new(group, self.session, bodies, transport))
         });
-        Some(mirrored)
+        Some(hosted)
     }
 
     /// The base groups and the placed groups. In a group that this node is not in, the replica is
     /// empty and no Raft instance runs.
-    pub(crate) fn all_groups(&self) -> impl Iterator<Item = &Mirrored> {
+    pub(crate) fn all_groups(&self) -> impl Iterator<Item = &HostedGroup> {
         let placed = self.placed.durable.iter();
         self.groups
             .iter()

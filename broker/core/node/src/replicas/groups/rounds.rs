@@ -147,9 +147,10 @@ impl Rounds {
             }
         }
         let mut state = self.state.lock();
-        state.busy_rounds = match flows >= CONCURRENT_FLOWS {
-            true => BUSY_ROUNDS,
-            false => state.busy_rounds.saturating_sub(1),
+        state.busy_rounds = if flows >= CONCURRENT_FLOWS {
+            BUSY_ROUNDS
+        } else {
+            state.busy_rounds.saturating_sub(1)
         };
     }
 }
@@ -179,7 +180,7 @@ impl Groups {
         for rounds in self.rounds.clone() {
             let (groups, base) = (Arc::clone(self), Arc::clone(base));
             leveret_host::spawn(async move {
-                let propose = |group| groups.mirrored(group)?.group.propose_held(base.now_ms());
+                let propose = |group| groups.hosted(group)?.group.propose_held(base.now_ms());
                 loop {
                     rounds.run_next(propose).await;
                 }

@@ -79,7 +79,7 @@ impl Groups {
         if self.forwarding.has_moved(queue) {
             self.forwarding.forget(queue);
             self.all_groups()
-                .for_each(|mirrored| mirrored.group.close_account(queue));
+                .for_each(|hosted| hosted.group.close_account(queue));
         }
     }
 }
@@ -88,8 +88,8 @@ impl Switches<'_> {
     /// Ends the eras that were fenced, and resumes the sessions. The caller holds the metadata lock.
     pub(crate) fn finish(self) {
         for (group, view) in self.views {
-            if let Some(mirrored) = self.groups.mirrored(group) {
-                view.apply_to(&mirrored.group);
+            if let Some(hosted) = self.groups.hosted(group) {
+                view.apply_to(&hosted.group);
             }
         }
         self.sessions.iter().for_each(SwitchedSession::resume);

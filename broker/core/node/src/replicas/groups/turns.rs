@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use leveret_replication::session::Session;
+use leveret_replication::session::GroupSession;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The sessions that have an open batch.
 #[derive(Default)]
 pub(crate) struct Turns {
-    waiting: Mutex<Vec<Arc<Session>>>,
+    waiting: Mutex<Vec<Arc<GroupSession>>>,
     wakeup: Notify,
 }
 
 impl Turns {
     /// Has [`Turns::run`] end the session's turn.
-    pub(crate) fn await_end(&self, session: &Arc<Session>) {
+    pub(crate) fn await_end(&self, session: &Arc<GroupSession>) {
         let mut waiting = self.waiting.lock();
         waiting.push(Arc::clone(session));
         if waiting.len() == 1 {

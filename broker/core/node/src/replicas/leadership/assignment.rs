@@ -58,18 +58,22 @@ impl Leadership {
     /// they are starting, stopping or sick, count only if all do.
     fn available_nodes(&self) -> Vec<u64> {
         let up = self.detector.up_nodes();
-        let accepts = |node: &u64| match *node == self.groups.id() {
-            true => self.reachability_report(&up).contains(node),
-            false => self.detector.accepts_leadership(*node),
+        let accepts = |node: &u64| {
+            if *node == self.groups.id() {
+                self.reachability_report(&up).contains(node)
+            } else {
+                self.detector.accepts_leadership(*node)
+            }
         };
         let members = up
             .iter()
             .copied()
             .filter(|node| !self.holders.must_not_lead(*node));
         let (accepting, declining): (Vec<u64>, Vec<u64>) = members.partition(accepts);
-        match accepting.is_empty() {
-            true => declining,
-            false => accepting,
+        if accepting.is_empty() {
+            declining
+        } else {
+            accepting
         }
     }
 }

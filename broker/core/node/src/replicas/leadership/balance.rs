@@ -179,7 +179,7 @@ impl Leadership {
         let Some(to) = member.filter(|member| raft.is_near(*member)) else {
             return BalanceStep::Later;
         };
-        match handover::transfer(self.groups.mirrored(raft.group()), raft, to).await {
+        match handover::transfer(self.groups.hosted(raft.group()), raft, to).await {
             Ok(()) => {
                 self.transfers.lock().last_transfer =
                     Some((raft.group(), node, leveret_host::now()));
@@ -240,7 +240,7 @@ impl Leadership {
         };
         match self
             .groups
-            .mirrored(handover.group)
+            .hosted(handover.group)
             .and_then(|m| m.raft.get())
         {
             Some(raft) => self.start_transfer(&raft, handover.to).await,
@@ -254,8 +254,8 @@ impl Leadership {
         let none: LiteMap<u64, Vec<Arc<NodeGroup>>> =
             eligible.iter().map(|node| (*node, Vec::new())).collect();
         let mut led = [none.clone(), none];
-        for mirrored in self.groups.base_groups() {
-            let Some(raft) = mirrored.raft.get() else {
+        for hosted in self.groups.base_groups() {
+            let Some(raft) = hosted.raft.get() else {
                 return BalanceStep::Later;
             };
             let leader = match raft.role() {
@@ -267,7 +267,7 @@ impl Leadership {
             if !self.observe_leader(raft.group(), leader) {
                 return BalanceStep::Later;
             }
-            let kind = usize::from(mirrored.group.id() >= MIRRORED_TRANSIENT);
+            let kind = usize::from(hosted.group.id() >= MIRRORED_TRANSIENT);
             if let Some(groups) = led.get_mut(kind).and_then(|kind| kind.get_mut(&leader)) {
                 groups.push(raft);
             }

@@ -34,8 +34,8 @@ impl Leadership {
     /// Forgets the choices that have ended, or `all`.
     pub(super) fn forget_choices(&self, all: bool) {
         self.chosen.0.lock().retain(|group, since| {
-            let mirrored = self.groups.mirrored(*group);
-            let leads = mirrored.is_some_and(|mirrored| mirrored.group.leader_term() > 0);
+            let hosted = self.groups.hosted(*group);
+            let leads = hosted.is_some_and(|hosted| hosted.group.leader_term() > 0);
             !all && (leads || since.age() < ARRIVAL_TIMEOUT)
         });
     }
@@ -45,9 +45,9 @@ impl Leadership {
     pub(crate) async fn transfer_to_chosen(&self, group: GroupId, node: u64) -> bool {
         let led = self
             .groups
-            .mirrored(group)
-            .filter(|mirrored| mirrored.group.leader_term() > 0);
-        let Some(raft) = led.and_then(|mirrored| mirrored.raft.get()) else {
+            .hosted(group)
+            .filter(|hosted| hosted.group.leader_term() > 0);
+        let Some(raft) = led.and_then(|hosted| hosted.raft.get()) else {
             return false;
         };
         !self.holders.must_not_lead_group(group, node)

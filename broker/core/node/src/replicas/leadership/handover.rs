@@ -10,7 +10,7 @@ use leveret_cluster::raft::types::MemberId;
 use leveret_host::Age;
 use leveret_replication::leader::{DeadLetterPause, Handover};
 
-use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::HostedGroup;
 use crate::replicas::leadership::Leadership;
 
 /// The longest wait for all dead letters in flight.
@@ -26,7 +26,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Transfers the leadership of `raft`, whose queue group is `queues`. If dead letters or notes
 /// are in flight, it returns at once and leaves the transfer to a task.
 pub(crate) async fn transfer(
-    queues: Option<&Mirrored>,
+    queues: Option<&HostedGroup>,
     raft: &Arc<NodeGroup>,
     to: MemberId,
 ) -> Result<(), GroupError> {
@@ -80,7 +80,7 @@ pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
         detector,
         ..
     } = leadership;
-    let pause = |mirrored: &Mirrored| DeadLetterPause::begin(&mirrored.group);
+    let pause = |hosted: &HostedGroup| DeadLetterPause::begin(&hosted.group);
     let mut pauses: Vec<_> = groups.all_groups().filter_map(pause).collect();
     // The node's timers have stopped, so nothing else proposes the settlements.
     let propose = || {
@@ -91,7 +91,7 @@ pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
     if detector.has_majority() {
         drain(&mut pauses, propose).await;
     }
-    let freeze = |mirrored: &Mirrored| mirrored.group.begin_handover();
+    let freeze = |hosted: &HostedGroup| hosted.group.begin_handover();
     let handovers: Vec<_> = groups.all_groups().filter_map(freeze).collect();
     commit_notes(&handovers, || {
         propose();

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use crate::Base;
 use crate::replicas::failure_detector::FailureDetector;
-use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::groups::{Groups, Holders, HostedGroup};
 use crate::replicas::leadership::balance::TransferHistory;
 use crate::replicas::rpc::PeerRpc;
 
@@ -123,7 +123,7 @@ impl Leadership {
             let declines = |to| self.holders.must_not_lead_group(raft.group(), node_of(to));
             if let Some(to) = successor.filter(|to| !declines(*to))
                 && let Err(error) =
-                    handover::transfer(self.groups.mirrored(raft.group()), &raft, to).await
+                    handover::transfer(self.groups.hosted(raft.group()), &raft, to).await
             {
                 tracing::debug!(group = raft.group(), %error, "leadership stays");
             }
@@ -142,7 +142,7 @@ impl Leadership {
         // Wait until peers have taken over, so that sessions do not just see their leader vanish.
         // Without peers, wait until this node's proposals are in its log.
         let until = leveret_host::now() + Duration::from_secs(2);
-        let is_awaited = |m: &Mirrored| {
+        let is_awaited = |m: &HostedGroup| {
             let is_proposing = self.groups.rounds_of(m.group.id()).is_holding()
                 || !m.group.no_proposals_in_flight();
             m.group.leader_term() > 0 && (self.detector.up_nodes().len() > 1 || is_proposing)
@@ -198,7 +198,7 @@ impl Leadership {
                     "transferring a leadership to a peer that reaches more nodes"
                 );
                 if let Err(error) =
-                    handover::transfer(self.groups.mirrored(raft.group()), &raft, to).await
+                    handover::transfer(self.groups.hosted(raft.group()), &raft, to).await
                 {
                     tracing::debug!(%error, "leadership stays");
                 }
@@ -209,11 +209,11 @@ impl Leadership {
     /// Transfers the leadership of the queue groups that `which` selects.
     async fn transfer_leaderships(&self, which: fn(&ReplicatedGroup) -> bool) {
         let up = self.detector.up_nodes();
-        for mirrored in self.groups.all_groups().collect::<Vec<_>>() {
-            let Some(raft) = mirrored.raft.get() else {
+        for hosted in self.groups.all_groups().collect::<Vec<_>>() {
+            let Some(raft) = hosted.raft.get() else {
                 continue;
             };
-            if mirrored.group.leader_term() == 0 || !which(&mirrored.group) {
+            if hosted.group.leader_term() == 0 || !which(&hosted.group) {
                 continue;
             }
             if let Some(to) = self.successor(&raft, &up) {

@@ -91,13 +91,19 @@ impl Leadership {
         let reads = unreadable.is_none_or(|last| last.age() >= READ_FAILURE_BACKOFF);
         let is_here = self.groups.is_ready() && !self.groups.is_shutting_down();
         let peers = self.rpc.peers();
-        let is_direct = |node: u64| match node == self.groups.id() {
-            true => is_here && reads && !self.is_sick.load(Ordering::Acquire),
-            false => peers.through(node).is_none(),
+        let is_direct = |node: u64| {
+            if node == self.groups.id() {
+                is_here && reads && !self.is_sick.load(Ordering::Acquire)
+            } else {
+                peers.through(node).is_none()
+            }
         };
-        let id = |node: &u64| match is_direct(*node) {
-            true => *node,
-            false => node | RELAYED,
+        let id = |node: &u64| {
+            if is_direct(*node) {
+                *node
+            } else {
+                node | RELAYED
+            }
         };
         let mut report: Vec<u64> = up.iter().map(id).collect();
         let mut peers = self.rpc.others();

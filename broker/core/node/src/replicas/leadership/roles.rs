@@ -18,7 +18,7 @@ use leveret_replication::session::Leader;
 use crate::Base;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::groups::member_ids::global_term;
-use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::groups::{Groups, Holders, HostedGroup};
 use crate::replicas::ids::LinkId;
 use crate::replicas::leadership::POLL_INTERVAL;
 use crate::replicas::peer_clocks::PeerClocks;
@@ -84,8 +84,8 @@ impl Roles {
             }
         };
         announce(METADATA_GROUP, self.groups.metadata_leader());
-        for mirrored in self.groups.all_groups() {
-            announce(mirrored.group.id(), mirrored.group.leader());
+        for hosted in self.groups.all_groups() {
+            announce(hosted.group.id(), hosted.group.leader());
         }
     }
 
@@ -99,9 +99,9 @@ impl Roles {
         if self.groups.proposals().leader().is_none() {
             ask(METADATA_GROUP);
         }
-        for mirrored in self.groups.all_groups() {
-            if mirrored.session.leader().is_none() {
-                ask(mirrored.group.id());
+        for hosted in self.groups.all_groups() {
+            if hosted.session.leader().is_none() {
+                ask(hosted.group.id());
             }
         }
     }
@@ -120,22 +120,22 @@ impl Roles {
                 self.groups.proposals().set_leader(None);
                 self.groups.proposals().set_leader(Some(leader));
             }
-        } else if let Some(mirrored) = self.groups.mirrored(group)
-            && !earlier(mirrored.session.last_leader())
+        } else if let Some(hosted) = self.groups.hosted(group)
+            && !earlier(hosted.session.last_leader())
         {
-            mirrored.follow(leader, (connection, self.rpc.outbound(leader.node)));
+            hosted.follow(leader, (connection, self.rpc.outbound(leader.node)));
         }
     }
 
     /// Follows this node's Raft role in the queue group at index `at`, across generations.
     pub(crate) async fn follow_role(self: Arc<Self>, at: usize) {
-        let Some(mirrored) = self.groups.base_groups().get(at) else {
+        let Some(hosted) = self.groups.base_groups().get(at) else {
             return;
         };
         loop {
             // There is no Raft instance between two generations.
-            match mirrored.raft.get() {
-                Some(raft) => self.follow_role_of(mirrored, &raft).await,
+            match hosted.raft.get() {
+                Some(raft) => self.follow_role_of(hosted, &raft).await,
                 None => tokio::time::sleep(POLL_INTERVAL).await,
             }
             if self.groups.is_stopping() {
@@ -145,7 +145,7 @@ impl Roles {
     }
 
     /// Starts and stops the leader logic as the role changes, until this Raft instance stops.
-    pub(crate) async fn follow_role_of(&self, mirrored: &Mirrored, raft: &Arc<NodeGroup>) {
+    pub(crate) async fn follow_role_of(&self, hosted: &HostedGroup, raft: &Arc<NodeGroup>) {
         use openraft_watch::changed;
         let mut roles = raft.watch_role();
         let mut began = 0;
@@ -156,29 +156,29 @@ impl Roles {
             // A leader without an era polls until it may start one. Other members need no timer.
             let mut next_check = match role {
                 Role::Leading { term, .. }
-                    if mirrored.group.leader_term() != global_term(raft, term) =>
+                    if hosted.group.leader_term() != global_term(raft, term) =>
                 {
                     Some(next_tick())
                 }
                 _ => None,
             };
             match role {
-                _ if !mirrored.raft.is(raft) => return,
+                _ if !hosted.raft.is(raft) => return,
                 // Start another era in the same term only with a valid leader lease: each new era
                 // makes all sessions resend everything that is not committed, and repeats dead
                 // letters. The cached lease would outlast the start of a transfer.
                 Role::Leading { term, .. }
-                    if mirrored.group.leader_term() != global_term(raft, term)
+                    if hosted.group.leader_term() != global_term(raft, term)
                         && (began != term
                             || raft.quorum_age().is_some_and(|age| age < LEADER_LEASE))
                         && self.may_begin_era(raft) =>
                 {
-                    if mirrored.group.leader_term() > 0 {
-                        mirrored.group.step_down();
+                    if hosted.group.leader_term() > 0 {
+                        hosted.group.step_down();
                     }
-                    if mirrored.group.no_proposals_in_flight() {
+                    if hosted.group.no_proposals_in_flight() {
                         began = term;
-                        self.begin_to_lead(mirrored, global_term(raft, term));
+                        self.begin_to_lead(hosted, global_term(raft, term));
                     } else {
                         next_check = Some(tokio::time::Instant::now() + IN_FLIGHT_POLL_INTERVAL);
                     }
@@ -188,12 +188,12 @@ impl Roles {
                     self.handle_group_stopped(raft.group());
                     return tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                _ if mirrored.group.leader_term() > 0 => {
-                    mirrored.group.step_down();
-                    mirrored.not_led_by(self.groups.id());
+                _ if hosted.group.leader_term() > 0 => {
+                    hosted.group.step_down();
+                    hosted.not_led_by(self.groups.id());
                 }
                 // The group may have stepped down by itself. Its session must not keep its lease.
-                _ => mirrored.not_led_by(self.groups.id()),
+                _ => hosted.not_led_by(self.groups.id()),
             }
             let due = async {
                 if next_check.is_none() {
@@ -240,12 +240,12 @@ impl Roles {
         }
     }
 
-    fn begin_to_lead(&self, mirrored: &Mirrored, term: u64) {
-        let id = mirrored.group.id();
+    fn begin_to_lead(&self, hosted: &HostedGroup, term: u64) {
+        let id = hosted.group.id();
         let version = || self.base.store.data_version();
         let topology = &self.base.topology;
         let leader = topology.with_group_metadata(id, version, |known| {
-            if known.index < mirrored.group.required_metadata() || mirrored.group.is_fenced() {
+            if known.index < hosted.group.required_metadata() || hosted.group.is_fenced() {
                 leveret_host::reached("a leader waits for the outcome of a move");
                 return None;
             }
@@ -260,7 +260,7 @@ impl Roles {
                 now_ms: self.base.now_ms(),
             };
             Some(
-                mirrored
+                hosted
                     .group
                     .become_leader(beginning, || self.detector.reachable_nodes()),
             )

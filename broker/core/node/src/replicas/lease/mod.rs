@@ -328,9 +328,12 @@ fn majority_time(
     (own, voters): (u64, &BTreeSet<u64>),
     own_ms: u64,
 ) -> Option<u64> {
-    let time = |voter: &u64| match *voter == own {
-        true => own_ms,
-        false => peer_ms.get(voter).copied().unwrap_or(0),
+    let time = |voter: &u64| {
+        if *voter == own {
+            own_ms
+        } else {
+            peer_ms.get(voter).copied().unwrap_or(0)
+        }
     };
     let mut times: Vec<u64> = voters.iter().map(time).collect();
     times.sort_unstable_by(|a, b| b.cmp(a));

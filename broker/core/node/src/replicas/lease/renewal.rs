@@ -91,8 +91,8 @@ impl Leases {
             .fetch_max(index, Ordering::AcqRel);
         self.lease.applied(index);
         let now_ms = self.base.now_ms();
-        for mirrored in self.groups.all_groups() {
-            mirrored.group.metadata_applied(index, now_ms);
+        for hosted in self.groups.all_groups() {
+            hosted.group.metadata_applied(index, now_ms);
         }
         self.rpc
             .broadcast(kind::APPLIED, METADATA_GROUP, &index.to_le_bytes());
@@ -205,8 +205,8 @@ impl Leases {
                  the network between the two nodes, and their load"
             );
         }
-        for mirrored in self.groups.all_groups() {
-            mirrored.session.renew_lease();
+        for hosted in self.groups.all_groups() {
+            hosted.session.renew_lease();
         }
     }
 

@@ -181,9 +181,10 @@ impl PeerRpc {
     }
 
     pub(crate) fn ask_all_encoded(&self, request: &EncodedRequest<'_>) -> Vec<(u64, Bytes)> {
-        let timeout = match request.has_short_timeout() {
-            true => LIST_TIMEOUT,
-            false => REQUEST_TIMEOUT,
+        let timeout = if request.has_short_timeout() {
+            LIST_TIMEOUT
+        } else {
+            REQUEST_TIMEOUT
         };
         self.fan_out(&|node, on_done| self.send_encoded(node, request.clone(), on_done))
             .wait(timeout)

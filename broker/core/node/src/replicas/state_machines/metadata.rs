@@ -8,7 +8,9 @@ use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{
     MemorySink, SnapshotChunks, SnapshotSink, SnapshotSource, memory_source,
 };
-use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
+use leveret_cluster::raft::state_machine::{
+    Committed, PendingCheckpoint, ReplicatedState, Unapplied,
+};
 use leveret_cluster::version::{NEWEST, Version};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::SessionId;
@@ -136,11 +138,12 @@ fn exceeds_decoder_limit(error: &DecodeError) -> bool {
 }
 
 fn check_supported(cluster_version: Version) -> Result<(), String> {
-    match cluster_version <= NEWEST {
-        true => Ok(()),
-        false => Err(format!(
+    if cluster_version <= NEWEST {
+        Ok(())
+    } else {
+        Err(format!(
             "the cluster is at version {cluster_version}, and the newest version of this build is {NEWEST}"
-        )),
+        ))
     }
 }
 
@@ -316,7 +319,7 @@ impl MetadataMachine {
     }
 }
 
-impl Machine for MetadataMachine {
+impl ReplicatedState for MetadataMachine {
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
         let Some(host) = self.host.upgrade() else {
             return;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{SnapshotSink, SnapshotSource};
-use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
+use leveret_cluster::raft::state_machine::{
+    Committed, PendingCheckpoint, ReplicatedState, Unapplied,
+};
 use leveret_cluster::raft::types::lasting_term;
 use leveret_queue::Location;
 use leveret_replication::leader::ReplicatedGroup;
@@ -36,7 +38,7 @@ impl QueueMachine {
     }
 }
 
-impl Machine for QueueMachine {
+impl ReplicatedState for QueueMachine {
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
         let now_ms = (self.now_ms)();
         for entry in entries {

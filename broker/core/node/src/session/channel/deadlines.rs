@@ -92,9 +92,10 @@ impl SessionChannel {
         own_ms: Option<u64>,
     ) {
         self.deadlines.own_ms.extend(own_ms.map(|ms| (holder, ms)));
-        let timeout_ms = match self.deadlines.own_ms.len() > self.consumers.count() + ENDED_MAX {
-            true => Some(0),
-            false => self.deadlines.timeout_ms(client, holder),
+        let timeout_ms = if self.deadlines.own_ms.len() > self.consumers.count() + ENDED_MAX {
+            Some(0)
+        } else {
+            self.deadlines.timeout_ms(client, holder)
         };
         let next_ms = deadline_ms(client.uptime_s, timeout_ms);
         client.schedule_check(next_ms);
@@ -232,9 +233,10 @@ impl SessionChannel {
     /// Accepts the settlement of an unknown tag only if its delivery may have timed out.
     #[cold]
     pub(super) fn check_late(&self, tag: u64) -> Result<(), Fault> {
-        match (1..=self.deadlines.last_late_tag).contains(&tag) {
-            true => Ok(()),
-            false => Err(unknown_tag(tag)),
+        if (1..=self.deadlines.last_late_tag).contains(&tag) {
+            Ok(())
+        } else {
+            Err(unknown_tag(tag))
         }
     }
 

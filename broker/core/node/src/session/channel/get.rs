@@ -50,9 +50,10 @@ impl SessionChannel {
         }
         self.fetching = Some(Arc::clone(&queue));
         let now_ms = client.now_ms;
-        let holder = match subscription::get_needs_holder(&client.parts.queues, no_ack) {
-            true => self.getter(client, &queue, no_ack)?,
-            false => None,
+        let holder = if subscription::get_needs_holder(&client.parts.queues, no_ack) {
+            self.getter(client, &queue, no_ack)?
+        } else {
+            None
         };
         if !client.asked.was_asked(Question::Get) {
             client.withheld.is_get_marked = false;

@@ -383,9 +383,10 @@ impl SessionChannel {
         let properties = edited.as_deref().unwrap_or(properties);
         let is_delivery = client.base.compatibility().treats_replies_as_deliveries;
         // In RabbitMQ 3.10, a reply carries the next delivery tag without consuming it.
-        let delivery_tag = match is_delivery {
-            true => self.tags.skip(),
-            false => self.tags.given() + 1,
+        let delivery_tag = if is_delivery {
+            self.tags.skip()
+        } else {
+            self.tags.given() + 1
         };
         out.deliver(&Outgoing {
             channel: self.number,

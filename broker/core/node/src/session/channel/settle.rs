@@ -50,9 +50,10 @@ pub(super) struct Settlement {
 
 impl Settlement {
     pub fn new(how: Settle, has_failed: bool) -> Settlement {
-        let cause = match has_failed {
-            true => SettleCause::Failed,
-            false => SettleCause::Plain,
+        let cause = if has_failed {
+            SettleCause::Failed
+        } else {
+            SettleCause::Plain
         };
         Settlement { how, cause }
     }

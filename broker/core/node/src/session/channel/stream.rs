@@ -24,9 +24,10 @@ pub(super) fn offset(seq: Seq) -> i64 {
 
 /// Refuses, with 540, a method that would remove messages from a stream.
 pub(crate) fn refuse(method: &str, queue: &QueueInfo) -> Result<(), Fault> {
-    match is_stream(queue) {
-        true => Err(not_supported(method, queue.resource())),
-        false => Ok(()),
+    if is_stream(queue) {
+        Err(not_supported(method, queue.resource()))
+    } else {
+        Ok(())
     }
 }
 

@@ -97,7 +97,7 @@ pub struct Confirmed {
 
 /// The publishes and settlements of one socket read, and the results of submitting them.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct ReadBatch {
     /// One part for each group that the connection has used, in order of first use. There are only
     /// a few.
     groups: Vec<(GroupId, GroupBatch)>,
@@ -121,7 +121,7 @@ pub(crate) struct Batch {
     pub failed: bool,
 }
 
-impl Batch {
+impl ReadBatch {
     /// Whether there is nothing to submit or confirm.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn adjacent_settlements_with_the_same_outcome_merge() {
         let [a, b] = slots();
-        let mut batch = Batch::default();
+        let mut batch = ReadBatch::default();
         for (queue, how, slot, number) in [
             (1, Settle::Ack, a, 1),
             (1, Settle::Ack, a, 2),
@@ -307,7 +307,7 @@ mod tests {
     fn group_is_submitted_once_per_batch() {
         let [slot] = slots();
         let gauge = MemoryGauge::default();
-        let mut batch = Batch::default();
+        let mut batch = ReadBatch::default();
         assert!(batch.is_empty());
         batch.group(2).entry(&gauge);
         batch.settle(2, 1, Settle::Ack, range(slot, 1));
@@ -324,7 +324,7 @@ mod tests {
     #[test]
     fn only_used_groups_are_allocated() {
         let gauge = MemoryGauge::default();
-        let mut batch = Batch::default();
+        let mut batch = ReadBatch::default();
         for group in [767, 256, 767, 511] {
             batch.group(group).entry(&gauge);
         }
@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn confirm_tags_of_a_channel_form_one_range() {
-        let mut batch = Batch::default();
+        let mut batch = ReadBatch::default();
         for (channel, tag) in [(1, 1), (1, 2), (2, 9), (1, 3), (2, 10)] {
             batch.confirm(channel, tag);
         }
@@ -348,7 +348,7 @@ mod tests {
 
     #[test]
     fn batch_waits_for_its_latest_record() {
-        let mut batch = Batch::default();
+        let mut batch = ReadBatch::default();
         let (early, late) = (Location::new(1, 64), Location::new(2, 64));
         batch.record_append(late, 10);
         batch.record_append(early, 5);

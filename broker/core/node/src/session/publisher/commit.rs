@@ -6,7 +6,7 @@
 
 use leveret_storage::Location;
 
-use super::{Batch, Confirmed, Confirms, InSession, Parts, Pending, Publisher};
+use super::{Confirmed, Confirms, InSession, Parts, Pending, Publisher, ReadBatch};
 
 /// Unwritten journal bytes at which publishers without confirms are paced to the disk.
 const PACE_BYTES: u64 = 2 << 20;
@@ -42,14 +42,14 @@ impl SealedBatch {
 
 impl Publisher {
     /// Whether all submitted parts of a batch that is not sealed are durable or committed.
-    pub(crate) fn has_committed(&self, batch: &Batch) -> bool {
+    pub(crate) fn has_committed(&self, batch: &ReadBatch) -> bool {
         let is_committed = |part: &InSession| self.committed(part.group) >= part.number;
         batch.at.is_none_or(|at| at < self.base.durable())
             && batch.sessions.iter().all(is_committed)
     }
 
     /// Wakes the connection when [`Publisher::has_committed`] may have become true.
-    pub(crate) fn wake_at_commit(&self, batch: &Batch) {
+    pub(crate) fn wake_at_commit(&self, batch: &ReadBatch) {
         // A replicated group wakes the connection by itself.
         if let Some(at) = batch.at {
             self.base.store().journal().request_sync();
@@ -65,7 +65,7 @@ impl Publisher {
     /// Returns `None`, and drops the batch's confirms, if an append failed. The journal is poisoned
     /// then: nothing may be confirmed, and the node is about to stop.
     #[inline]
-    pub(crate) fn seal(&self, batch: &mut Batch) -> Option<SealedBatch> {
+    pub(crate) fn seal(&self, batch: &mut ReadBatch) -> Option<SealedBatch> {
         let settled = batch.settled.take();
         let mut at = batch.at.take();
         if at.is_some() && settled > at && !batch.confirms.is_empty() {

@@ -3,7 +3,7 @@
 //! A connection collects one entry per queue group and submits it. The `Receipt` says what must
 //! be committed before the publishes are confirmed, for a local and a replicated group alike.
 //!
-//! [`Batch`] collects one socket read, [`Publisher::seal`] takes its commit points, and [`Confirms`]
+//! [`ReadBatch`] collects one socket read, [`Publisher::seal`] takes its commit points, and [`Confirms`]
 //! holds them in order until they are reached.
 
 mod batch;
@@ -18,8 +18,8 @@ use leveret_cluster::GroupId;
 use crate::clients::outbox::Outbox;
 use crate::{Base, Queues};
 
-pub(crate) use batch::{Batch, ENTRY_BYTES_MAX};
 pub use batch::{Confirmed, InSession, Mark, Parts};
+pub(crate) use batch::{ENTRY_BYTES_MAX, ReadBatch};
 pub(super) use confirms::GroupScan;
 pub use confirms::{Confirms, Pending, SentReply};
 pub(crate) use pacing::{PAUSE_MS_MAX, Pacing};

@@ -13,7 +13,7 @@ use leveret_topology::{Command, NodeUp};
 
 use super::files::ClusterFiles;
 use crate::Node;
-use crate::replicas::groups::{Groups, Mirrored};
+use crate::replicas::groups::{Groups, HostedGroup};
 
 /// Poll interval during startup.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -127,7 +127,7 @@ pub(super) fn restart_if_epoch_is_stale(node: &Node, groups: &Groups) -> Result<
 pub(super) async fn wait_for_leaders(groups: &Groups) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
     while tokio::time::Instant::now() < deadline {
-        let led = |m: &Mirrored| {
+        let led = |m: &HostedGroup| {
             let role = m.raft.get().map(|r| r.role());
             matches!(role, Some(Role::Leading { .. } | Role::Following { .. }))
                 && m.session.leader().is_some()

@@ -34,9 +34,10 @@ pub(super) async fn request_conversion(
         std::future::pending::<!>().await
     };
     let is_as_expected = |pod| async move {
-        let expected = match pod == first {
-            true => standalone::nobody(),
-            false => names.hash(),
+        let expected = if pod == first {
+            standalone::nobody()
+        } else {
+            names.hash()
         };
         let asked = peers.ask(pod, kind::ASK, Vec::new(), REQUEST_TIMEOUT).await;
         let answer = asked

@@ -75,14 +75,14 @@ pub(crate) async fn start(
     groups.set_metadata(Arc::clone(&metadata));
     let first = Groups::members(&members.nodes);
     let mut starts = Vec::new();
-    for mirrored in groups.base_groups() {
-        let id = mirrored.group.id();
+    for hosted in groups.base_groups() {
+        let id = hosted.group.id();
         let found = recovered.take_raft(id);
         // The local metadata may be older than the group's log.
         let begun = found.index.member().map_or(0, generation_of);
         let known = crate::replicas::groups::member_ids::generation(&node.topology(), id);
         let me = groups.own_member(id, begun.max(known));
-        starts.push(cluster.replicas().run_group(mirrored, me, found));
+        starts.push(cluster.replicas().run_group(hosted, me, found));
     }
     // A new group waits for two syncs, and a slow disk would add them up over all groups.
     try_join_all(starts).await.map_err(|e| e.to_string())?;

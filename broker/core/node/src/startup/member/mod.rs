@@ -178,9 +178,10 @@ impl Member {
             cookie,
             repaired,
         } = self;
-        let mut seeds = match configured.is_empty() {
-            true => join_targets,
-            false => configured.clone(),
+        let mut seeds = if configured.is_empty() {
+            join_targets
+        } else {
+            configured.clone()
         };
         let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
         let own = own_address(&node.base.config, &name, &configured);

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::{BackupError, Capture, await_cluster};
 use crate::Backup;
-use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::HostedGroup;
 use crate::replicas::mode::ClusterParts;
 
 /// The groups that are being captured on this node. A replica has one capture at a time.
@@ -228,13 +228,13 @@ impl Backup {
         &self,
         cluster: &'a ClusterParts,
         group: GroupId,
-    ) -> Result<&'a Mirrored, BackupError> {
-        let mirrored = cluster.groups.mirrored(group);
+    ) -> Result<&'a HostedGroup, BackupError> {
+        let hosted = cluster.groups.hosted(group);
         let topology = self.base.topology();
         // A group that the local metadata lack is newer than they are.
         let placed = topology.placed_group(group);
         let is_holder = placed.is_none_or(|placed| placed.replica(cluster.groups.id()).is_some());
-        mirrored
+        hosted
             .filter(|_| is_holder)
             .ok_or(BackupError::Moved(group))
     }

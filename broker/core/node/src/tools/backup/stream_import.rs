@@ -85,9 +85,10 @@ impl<'a> StreamImport<'a> {
 
     /// Fails if the stream takes no further copies.
     pub fn check(&self) -> Result<(), StreamImportError> {
-        match self.stats.next == self.next_offset() {
-            true => Ok(()),
-            false => Err(StreamImportError::OffsetsUsed),
+        if self.stats.next == self.next_offset() {
+            Ok(())
+        } else {
+            Err(StreamImportError::OffsetsUsed)
         }
     }
 

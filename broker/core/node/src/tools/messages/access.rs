@@ -132,12 +132,13 @@ impl Caller {
         if let Some(identity) = user.identity.get() {
             identity.forget();
         }
-        match user.has_expired() {
-            true => Err(Refusal::access(format!(
+        if user.has_expired() {
+            Err(Refusal::access(format!(
                 "the token of user '{}' has expired",
                 self.name
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -172,12 +173,13 @@ impl Caller {
     }
 
     pub(super) fn check_user_id(&self, user_id: Option<&[u8]>) -> Result<()> {
-        match user_id.is_none_or(|id| self.may_impersonate || id == self.name.as_bytes()) {
-            true => Ok(()),
-            false => Err(Refusal::access(format!(
+        if user_id.is_none_or(|id| self.may_impersonate || id == self.name.as_bytes()) {
+            Ok(())
+        } else {
+            Err(Refusal::access(format!(
                 "user '{}' may not publish the user_id of another user",
                 self.name
-            ))),
+            )))
         }
     }
 }

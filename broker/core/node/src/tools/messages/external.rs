@@ -91,12 +91,13 @@ impl ExternalUser {
                 ..
             }
         );
-        match self.identity.get().is_some() || has_token && accepts_tokens {
-            true => Ok(()),
-            false => Err(Refusal::access(
+        if self.identity.get().is_some() || has_token && accepts_tokens {
+            Ok(())
+        } else {
+            Err(Refusal::access(
                 "the job was interrupted, and its user's permissions cannot be checked without a \
-                 new login. Start it again",
-            )),
+             new login. Start it again",
+            ))
         }
     }
 

@@ -178,9 +178,10 @@ impl Messages {
             });
         }
         let is_done = || replies.values().flatten().all(|reply| reply.is_answered());
-        match self.finder.wait(METADATA_TIMEOUT, is_done) {
-            true => Ok(()),
-            false => Err(unavailable("an expiring queue of the job has no leader")),
+        if self.finder.wait(METADATA_TIMEOUT, is_done) {
+            Ok(())
+        } else {
+            Err(unavailable("an expiring queue of the job has no leader"))
         }
     }
 
@@ -251,15 +252,16 @@ impl Messages {
                 .cluster()
                 .is_some_and(|cluster| cluster.detector.is_cut_off())
         };
-        match self
+        if self
             .finder
             .wait(METADATA_TIMEOUT, || is_current() || is_cut_off())
             && !is_cut_off()
         {
-            true => Ok(()),
-            false => Err(unavailable(
+            Ok(())
+        } else {
+            Err(unavailable(
                 "this node cannot reach a majority of the cluster",
-            )),
+            ))
         }
     }
 

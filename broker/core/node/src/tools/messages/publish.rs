@@ -81,7 +81,7 @@ pub(super) struct Receipts<'a> {
 
 /// The entries of a batch, each with the position of the message of each of its operations.
 #[derive(Default)]
-struct Batch {
+struct JobBatch {
     entries: LiteMap<GroupId, Vec<(EntryBuilder, Vec<usize>)>>,
     routes: Vec<Vec<Arc<QueueInfo>>>,
     fan_out: usize,
@@ -89,7 +89,7 @@ struct Batch {
     passes: Passes,
 }
 
-impl EntrySink for Batch {
+impl EntrySink for JobBatch {
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
         let entries = self.entries.entry(group).or_default();
         if entries
@@ -104,7 +104,7 @@ impl EntrySink for Batch {
     }
 }
 
-impl Batch {
+impl JobBatch {
     fn add(&mut self, base: &Base, routed: Routed, receipt: Option<Receipt>, now_ms: u64) {
         let content = &routed.content;
         let checks = routed.checks.as_deref();
@@ -382,7 +382,7 @@ impl Publisher<'_> {
         let mut first = 0;
         while first < contents.len() {
             self.tools.await_metadata()?;
-            let mut batch = Batch::default();
+            let mut batch = JobBatch::default();
             let mut limits = LimitCheck::new(self.tools);
             for (at, (content, state)) in contents.iter().enumerate().skip(first) {
                 let receipt = self
@@ -420,7 +420,7 @@ impl Publisher<'_> {
     }
 
     /// Returns for each message whether all its queues have it.
-    fn commit(&self, batch: Batch) -> Result<Vec<bool>> {
+    fn commit(&self, batch: JobBatch) -> Result<Vec<bool>> {
         let Messages {
             base,
             queues,

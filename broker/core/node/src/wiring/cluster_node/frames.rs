@@ -35,11 +35,11 @@ impl Forwarded {
         let leader = decode_leader(groups.id(), &mut ByteReader::new(&frame.body)).ok_or(SHORT)?;
         let message = ToLeader::decode(&frame.body.slice(16..))
             .map_err(|_| "malformed message from a session to a queue group's leader")?;
-        let mirrored = groups
-            .mirrored(frame.header.group.into())
+        let hosted = groups
+            .hosted(frame.header.group.into())
             .ok_or("the frame names an unknown queue group")?;
         Ok(Forwarded {
-            group: Arc::clone(&mirrored.group),
+            group: Arc::clone(&hosted.group),
             leader,
             message,
         })
@@ -72,10 +72,10 @@ pub(super) fn dispatch(
             }
             let reply = FromLeader::decode_sharing(body.slice(24..), &parts.received_bodies);
             let reply = reply.map_err(|_| "malformed message from a queue group's leader")?;
-            let mirrored = groups
-                .mirrored(group)
+            let hosted = groups
+                .hosted(group)
                 .ok_or("the frame names an unknown queue group")?;
-            mirrored.receive(leader, connection, reply);
+            hosted.receive(leader, connection, reply);
         }
         kind::THROTTLE => {
             let session = groups
@@ -121,7 +121,7 @@ pub(super) fn dispatch(
                 kind::LACKS_LOG => LogReport::Nothing,
                 _ => LogReport::Led,
             };
-            if groups.mirrored(group).is_some() {
+            if groups.hosted(group).is_some() {
                 groups
                     .generations()
                     .record_report(group, from, generation, report);
@@ -136,7 +136,7 @@ pub(super) fn dispatch(
         }
         kind::REPLICA => {
             groups
-                .mirrored(group)
+                .hosted(group)
                 .ok_or("the frame names an unknown queue group")?;
             let received = parts.degraded.replicas.receive(group, from, &frame.body);
             received.ok_or(SHORT)?;
@@ -267,8 +267,8 @@ impl Handler for SessionService {
         let node = link.peer().node;
         let Some(parts) = self.parts() else { return };
         parts.rpc.fail_requests_to(node);
-        for mirrored in parts.groups.all_groups() {
-            mirrored.not_led_by(node);
+        for hosted in parts.groups.all_groups() {
+            hosted.not_led_by(node);
         }
     }
 }

@@ -150,16 +150,18 @@ impl<'a> Receiver<'a> {
             kind::TO_LEADER => self.pass_on(Held::Plain(frame))?,
             _ if self.held.blocks(group, None) => {
                 let sequence = self.sequence_of(&frame);
-                match self.held.blocks(group, sequence) {
-                    true => self.held.push(group, sequence, Held::Plain(frame)),
-                    false => self.pass_on(Held::Plain(frame))?,
+                if self.held.blocks(group, sequence) {
+                    self.held.push(group, sequence, Held::Plain(frame))
+                } else {
+                    self.pass_on(Held::Plain(frame))?
                 }
             }
             _ => self.pass_on(Held::Plain(frame))?,
         }
-        match self.held.len() > HELD_MAX {
-            true => Err("too many frames wait for the messages of a delivery"),
-            false => Ok(()),
+        if self.held.len() > HELD_MAX {
+            Err("too many frames wait for the messages of a delivery")
+        } else {
+            Ok(())
         }
     }
 
@@ -185,13 +187,13 @@ impl<'a> Receiver<'a> {
         match held {
             Held::Plain(frame) => dispatch(self.parts, self.peer, self.connection, &frame),
             Held::Packed(group, leader, frame) => {
-                let mirrored = self
+                let hosted = self
                     .parts
                     .groups
-                    .mirrored(group)
+                    .hosted(group)
                     .ok_or("the frame names an unknown queue group")?;
                 let reply = FromLeader::from_unpacked(frame).ok_or(MALFORMED)?;
-                mirrored.receive(leader, self.connection, reply);
+                hosted.receive(leader, self.connection, reply);
                 Ok(())
             }
         }
@@ -210,10 +212,10 @@ impl<'a> Receiver<'a> {
         let sequence = unpacked.queue();
         // Even a frame that the session ignores can supply the messages of later ones.
         if id.0 > 0 {
-            let lookup = parts.groups.mirrored(group).and_then(|mirrored| {
+            let lookup = parts.groups.hosted(group).and_then(|hosted| {
                 let queue =
-                    sequence.or_else(|| mirrored.session.queue_of_get(unpacked.request()?))?;
-                Some(Lookup::new(mirrored.group.clone(), queue))
+                    sequence.or_else(|| hosted.session.queue_of_get(unpacked.request()?))?;
+                Some(Lookup::new(hosted.group.clone(), queue))
             });
             if let Some(lookup) = lookup {
                 let timeout =
@@ -248,15 +250,13 @@ impl<'a> Receiver<'a> {
     /// Continues a search. Returns whether it has ended.
     fn attempt(&mut self, id: RequestId, mut search: Search) -> bool {
         let (parts, bytes) = (self.parts, search.references.bytes());
-        let mirrored = parts.groups.mirrored(search.group);
-        let state = mirrored
-            .and_then(|mirrored| mirrored.raft.get())
-            .map(|raft| {
-                let unapplied = raft.log().payloads_in_memory(search.term);
-                search
-                    .lookup
-                    .attempt(&mut search.references, &unapplied, &parts.received_bodies)
-            });
+        let hosted = parts.groups.hosted(search.group);
+        let state = hosted.and_then(|hosted| hosted.raft.get()).map(|raft| {
+            let unapplied = raft.log().payloads_in_memory(search.term);
+            search
+                .lookup
+                .attempt(&mut search.references, &unapplied, &parts.received_bodies)
+        });
         let may_wait = match state {
             Some(LookupState::Found) => {
                 leveret_host::reached("a delivery is read from the replica of its node");

@@ -108,9 +108,9 @@ fn client_local_placement_prefers_groups_led_here() {
     assert_eq!(places(true), BTreeSet::from([led.id()]));
     assert_eq!(places(false).len(), 8);
     let (node, term, era) = (2, 1, 1);
-    for mirrored in &cluster.raft_groups().base_groups()[..3] {
+    for hosted in &cluster.raft_groups().base_groups()[..3] {
         cluster.parts.roles.handle_announcement(
-            mirrored.group.id(),
+            hosted.group.id(),
             Leader { node, term, era },
             LinkId(1),
         );
@@ -254,9 +254,9 @@ fn announcement_of_earlier_leader_is_ignored() {
 #[test]
 fn leader_frames_are_accepted_after_racing_announcements() {
     let cluster = cluster();
-    let mirrored = cluster
+    let hosted = cluster
         .raft_groups()
-        .mirrored(MIRRORED_DURABLE)
+        .hosted(MIRRORED_DURABLE)
         .expect("a group");
     let leader = |node, term| Leader { node, term, era: 1 };
     cluster
@@ -264,7 +264,7 @@ fn leader_frames_are_accepted_after_racing_announcements() {
         .roles
         .handle_announcement(MIRRORED_DURABLE, leader(2, 6), LinkId(2));
     // Simulates another thread that passed the check for an earlier leader just before.
-    *mirrored.via.lock() = Some((leader(3, 5), (LinkId(3), LinkId::NONE)));
+    *hosted.via.lock() = Some((leader(3, 5), (LinkId(3), LinkId::NONE)));
     let session = SessionId { node: 2, boot: 7 };
     let header = Header {
         kind: kind::FROM_LEADER,
@@ -276,7 +276,7 @@ fn leader_frames_are_accepted_after_racing_announcements() {
     FromLeader::NotLeading.encode(&mut body);
     let body = body.into();
     dispatch(&cluster.parts, session, LinkId(2), &Frame { header, body }).expect("a frame");
-    assert_eq!(mirrored.session.leader(), None);
+    assert_eq!(hosted.session.leader(), None);
 }
 
 /// Its groups would be leaderless for a second after its exit, or until its metadata caught up.

@@ -327,8 +327,8 @@ impl Node {
                 !cluster.detector.is_cut_off()
                     && cluster
                         .groups
-                        .mirrored(group)
-                        .is_some_and(|mirrored| cluster.groups.has_leader_lease(mirrored))
+                        .hosted(group)
+                        .is_some_and(|hosted| cluster.groups.has_leader_lease(hosted))
             }
         };
         serves_jobs(&self.base, self.mode.member().map(|it| &*it.leadership))

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use leveret_queue::{Machine, MoveMark, QueueId, Seq};
 
 pub use self::size::Bundle;
-pub use self::source::{Outgoing, Round};
+pub use self::source::{CopyRound, Outgoing};
 pub use self::target::{Step, StepState};
 use super::state::LeaderState;
 use super::{ReplicatedGroup, State};

@@ -124,7 +124,7 @@ impl Cursor {
 
 /// The changes that bring the copy up to one moment, or nearer to it.
 #[derive(Debug)]
-pub struct Round {
+pub struct CopyRound {
     /// The messages that the queues have.
     pub messages: u64,
     /// Those of them that the round has read so far.
@@ -148,7 +148,7 @@ pub struct Round {
     _pin: SegmentPin,
 }
 
-impl Round {
+impl CopyRound {
     /// Returns the round's next entry, which must be the first of its step. Blocks.
     ///
     /// # Errors
@@ -259,7 +259,7 @@ impl Outgoing {
     }
 
     /// Begins the next round. The caller reads all its entries, and passes it to [`Self::finish`].
-    pub fn round(&self) -> Option<Round> {
+    pub fn round(&self) -> Option<CopyRound> {
         let pins = self.group.store.pins();
         let _all = pins.pin_all();
         let mut guard = self.group.state.lock_for("move");
@@ -328,7 +328,7 @@ impl Outgoing {
             segments.extend(captures.iter().flat_map(QueueCapture::segments));
             readers.push((level, CaptureReader::new(captures)));
         }
-        Some(Round {
+        Some(CopyRound {
             messages,
             taken: 0,
             remaining,
@@ -344,7 +344,7 @@ impl Outgoing {
     }
 
     /// Advances the queues past the messages that a round has read.
-    pub fn finish(&self, round: Round) -> Option<()> {
+    pub fn finish(&self, round: CopyRound) -> Option<()> {
         let mut state = self.group.state.lock_for("move");
         let cursors = &mut state.moving.watch.as_mut()?.0;
         for ((id, level), end) in &round.copied {

@@ -23,9 +23,10 @@ type Slot = Arc<OnceLock<Message>>;
 /// the same.
 fn fill(slot: &Slot, source: &Message, parts: [&[u8]; 3], received: &ReceivedBodies) {
     let [head, content, tail] = source.split_op();
-    let op = match content.len() >= IN_PLACE_BYTES_MIN && (head, tail) == (parts[0], parts[2]) {
-        true => op_of(source),
-        false => parts.concat().into(),
+    let op = if content.len() >= IN_PLACE_BYTES_MIN && (head, tail) == (parts[0], parts[2]) {
+        op_of(source)
+    } else {
+        parts.concat().into()
     };
     if let Some(mut message) = counted(op) {
         received.share(&mut message);

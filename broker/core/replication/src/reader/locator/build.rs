@@ -136,9 +136,10 @@ impl std::fmt::Debug for LocatorBuilder {
 impl LocatorBuilder {
     /// Adopts the files of an earlier run of a journal. A pager's are removed.
     pub(crate) fn new(locators: Arc<Locators>, is_pager: bool) -> LocatorBuilder {
-        locators.load(match is_pager {
-            true => Location::ZERO,
-            false => locators.journal.durable(),
+        locators.load(if is_pager {
+            Location::ZERO
+        } else {
+            locators.journal.durable()
         });
         LocatorBuilder {
             locators,
@@ -150,9 +151,10 @@ impl LocatorBuilder {
 
     /// The end of the records that no crash can replace by others.
     fn limit(&self) -> Location {
-        match self.is_pager {
-            true => self.locators.journal.written(),
-            false => self.locators.journal.durable(),
+        if self.is_pager {
+            self.locators.journal.written()
+        } else {
+            self.locators.journal.durable()
         }
     }
 

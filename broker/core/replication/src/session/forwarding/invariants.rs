@@ -5,8 +5,8 @@ use leveret_queue::entry::{EntryReader, Op};
 
 use super::split::queues_of_batch;
 use crate::protocol::{BatchContent, ToLeader};
-use crate::session::Session;
-use crate::session::state::{Batch, SessionState};
+use crate::session::GroupSession;
+use crate::session::state::{SessionState, UncommittedBatch};
 
 /// The totals of several sessions. A switch only moves these between them.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(super) struct Holdings {
     unacked: usize,
 }
 
-fn count_publishes(batch: &Batch) -> usize {
+fn count_publishes(batch: &UncommittedBatch) -> usize {
     // A switch withdraws the step of a transaction, with its publishes and its request.
     let BatchContent::Publishes(entry) = &batch.content else {
         return 0;
@@ -75,7 +75,7 @@ impl Holdings {
     }
 }
 
-impl Session {
+impl GroupSession {
     /// Asserts that nothing but the batches up to `cut` names a queue of another group, and that
     /// the sessions of a moved queue's earlier groups can find its consumers.
     pub(super) fn assert_only_own_queues(&self, inner: &SessionState, cut: u64) {

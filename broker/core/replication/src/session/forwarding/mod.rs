@@ -22,7 +22,7 @@ use rustc_hash::FxHashMap;
 
 pub(super) use self::split::{Split, Watermark, queues_of};
 pub use self::switch::{MovedQueue, SwitchedSession};
-use super::Session;
+use super::GroupSession;
 use super::state::SessionState;
 use crate::protocol::ConsumerKey;
 
@@ -34,7 +34,7 @@ struct Table {
     sources: FxHashMap<QueueId, GroupId>,
     /// The consumers of those queues, with their present groups. They outlast a deleted queue.
     consumers: FxHashMap<ConsumerKey, (QueueId, GroupId)>,
-    sessions: FxHashMap<GroupId, Weak<Session>>,
+    sessions: FxHashMap<GroupId, Weak<GroupSession>>,
 }
 
 /// The locations of moved queues, shared by all sessions of a node.
@@ -122,15 +122,19 @@ impl Forwarding {
     }
 
     /// `None` only while the node shuts down.
-    fn session(&self, group: GroupId) -> Option<Arc<Session>> {
+    fn session(&self, group: GroupId) -> Option<Arc<GroupSession>> {
         self.table.read().sessions.get(&group)?.upgrade()
     }
 }
 
-impl Session {
+impl GroupSession {
     /// The session that has taken over a queue from this one. The answer holds while `inner` is locked.
     #[inline]
-    pub(super) fn successor(&self, inner: &SessionState, queue: QueueId) -> Option<Arc<Session>> {
+    pub(super) fn successor(
+        &self,
+        inner: &SessionState,
+        queue: QueueId,
+    ) -> Option<Arc<GroupSession>> {
         if !inner.has_departures {
             return None;
         }
@@ -143,7 +147,7 @@ impl Session {
     pub(super) fn with_holder<R>(
         &self,
         key: ConsumerKey,
-        operation: impl for<'a> FnOnce(&'a Session, parking_lot::MutexGuard<'a, SessionState>) -> R,
+        operation: impl for<'a> FnOnce(&'a GroupSession, parking_lot::MutexGuard<'a, SessionState>) -> R,
     ) -> R {
         let mut inner = self.inner.lock();
         if inner.has_departures && inner.consumer(key).is_none() {

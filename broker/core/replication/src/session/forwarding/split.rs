@@ -14,10 +14,10 @@ use parking_lot::{Mutex, MutexGuard};
 use super::Forwarding;
 use crate::protocol::{BatchContent, Settlement};
 use crate::session::refusal_cells::RefusalCells;
-use crate::session::state::{Batch, SessionState};
-use crate::session::{Origin, Refused, Session};
+use crate::session::state::{SessionState, UncommittedBatch};
+use crate::session::{GroupSession, Origin, Refused};
 
-/// Holds [`Session::committed`] below the first split batch that has an uncommitted part.
+/// Holds [`GroupSession::committed`] below the first split batch that has an uncommitted part.
 #[derive(Default)]
 pub(in crate::session) struct Watermark {
     /// The last batch that the session's own leader has reported.
@@ -85,7 +85,7 @@ pub(in crate::session) fn queues_of(entry: &Bytes) -> Vec<QueueId> {
 }
 
 /// The queues that a batch publishes to, annotates or settles.
-pub(super) fn queues_of_batch(batch: &Batch) -> Vec<QueueId> {
+pub(super) fn queues_of_batch(batch: &UncommittedBatch) -> Vec<QueueId> {
     let mut queues = batch.content.publishes().map_or(Vec::new(), queues_of);
     queues.extend(batch.content.only_queue());
     queues.extend(batch.settles.iter().map(|settle| settle.queue));
@@ -95,7 +95,7 @@ pub(super) fn queues_of_batch(batch: &Batch) -> Vec<QueueId> {
 impl Split {
     /// Splits the batch `number` of `home`, which becomes the first part.
     pub(super) fn new(
-        home: &Session,
+        home: &GroupSession,
         watermark: &mut Watermark,
         number: u64,
         refused: RefusalCells,
@@ -218,7 +218,7 @@ impl Split {
     }
 }
 
-impl Session {
+impl GroupSession {
     /// Whether a submission names a queue that has left this session's group.
     pub(in crate::session) fn names_departed(
         &self,
@@ -249,9 +249,9 @@ impl Session {
         let submitting = match split {
             Some(split) => split.add_part(),
             None => {
-                let placeholder = Batch {
+                let placeholder = UncommittedBatch {
                     notify: notify.into_iter().collect(),
-                    ..Batch::unobserved(Vec::new(), BatchContent::Empty)
+                    ..UncommittedBatch::unobserved(Vec::new(), BatchContent::Empty)
                 };
                 let number = inner.push_batch(placeholder, false);
                 Split::new(
@@ -276,9 +276,9 @@ impl Session {
         }
         let split = Some(split.add_part());
         inner.push_batch(
-            Batch {
+            UncommittedBatch {
                 split,
-                ..Batch::unobserved(vec![settle], BatchContent::Empty)
+                ..UncommittedBatch::unobserved(vec![settle], BatchContent::Empty)
             },
             false,
         );

@@ -13,9 +13,9 @@ use super::split::{Split, queues_of_batch};
 use super::{Forwarding, Table};
 use crate::leader::uses_queue;
 use crate::protocol::{BatchContent, SettleMode, Settlement, ToLeader};
-use crate::session::Session;
+use crate::session::GroupSession;
 use crate::session::consumer::{Consumer, Unacked};
-use crate::session::state::{Batch, PendingRequest, SessionState, Settles};
+use crate::session::state::{PendingRequest, SessionState, Settles, UncommittedBatch};
 
 /// A queue that has changed its group.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ pub struct MovedQueue {
 #[derive(Debug)]
 pub struct SwitchedSession {
     /// The session.
-    pub session: Arc<Session>,
+    pub session: Arc<GroupSession>,
     /// The group's number of switches.
     pub switches: u32,
     /// The session's last batch that the group applied before queues left it.
@@ -54,7 +54,7 @@ impl SwitchedSession {
 #[derive(Default)]
 struct Handed {
     consumers: Vec<Consumer>,
-    batches: Vec<Batch>,
+    batches: Vec<UncommittedBatch>,
     requests: Vec<PendingRequest>,
 }
 
@@ -141,7 +141,7 @@ impl SessionState {
     }
 }
 
-impl Session {
+impl GroupSession {
     /// Removes all that belongs to queues in other groups.
     fn give_up(&self, inner: &mut SessionState, cut: u64) -> BTreeMap<GroupId, Handed> {
         let mut handed = BTreeMap::<GroupId, Handed>::new();
@@ -180,7 +180,7 @@ impl Session {
     fn split_batch(
         &self,
         inner: &mut SessionState,
-        batch: &mut Batch,
+        batch: &mut UncommittedBatch,
         handed: &mut BTreeMap<GroupId, Handed>,
     ) {
         let group_of = |queue| self.forwarding.group_of(queue, self.group);
@@ -224,13 +224,17 @@ impl Session {
                 (batch.content, batch.settles) = (content, settles);
                 continue;
             }
-            handed.entry(group).or_default().batches.push(Batch {
-                mode,
-                is_marked: batch.is_marked,
-                is_awaited: batch.is_awaited,
-                split: Some(split.add_part()),
-                ..Batch::unobserved(settles, content)
-            });
+            handed
+                .entry(group)
+                .or_default()
+                .batches
+                .push(UncommittedBatch {
+                    mode,
+                    is_marked: batch.is_marked,
+                    is_awaited: batch.is_awaited,
+                    split: Some(split.add_part()),
+                    ..UncommittedBatch::unobserved(settles, content)
+                });
         }
     }
 

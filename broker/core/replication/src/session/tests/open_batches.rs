@@ -20,7 +20,7 @@ struct Publish {
 }
 
 /// Submits `count` messages for a new connection.
-fn publish(session: &Session, count: usize, is_awaited: bool) -> Publish {
+fn publish(session: &GroupSession, count: usize, is_awaited: bool) -> Publish {
     let mut entry = EntryBuilder::default();
     for _ in 0..count {
         entry.enqueue(&[QUEUE], &with_body(&[b"body"]), true);
@@ -55,7 +55,7 @@ fn take_sent(sent: &Sent) -> Vec<Option<(u64, u32, usize)>> {
     sent.messages.lock().drain(..).map(describe).collect()
 }
 
-fn commit(session: &Session, last: u64, refused: Vec<RefusedPublishes>) {
+fn commit(session: &GroupSession, last: u64, refused: Vec<RefusedPublishes>) {
     let committed = FromLeader::Committed {
         first: 1,
         last,
@@ -66,7 +66,7 @@ fn commit(session: &Session, last: u64, refused: Vec<RefusedPublishes>) {
 
 /// A session with a consumer that holds two messages. Another connection's batch 1 is in flight, so
 /// the next publish opens batch 2.
-fn busy_session() -> (Session, Arc<Sent>, ConsumerSlot, Publish) {
+fn busy_session() -> (GroupSession, Arc<Sent>, ConsumerSlot, Publish) {
     let (session, sent) = with_leader();
     let slot = consumes(&session, &sent, None);
     delivers(&session, slot, (1, 1), 1);

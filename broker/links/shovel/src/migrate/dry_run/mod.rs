@@ -92,9 +92,10 @@ impl DryRun<'_> {
         problems.ok("--state", self.state.check_writable());
         self.check_brokers(&mut problems).await;
         let Problems(problems) = problems;
-        match problems.is_empty() {
-            true => println!("Both brokers are ready for the migration."),
-            false => println!("The migration would fail:"),
+        if problems.is_empty() {
+            println!("Both brokers are ready for the migration.")
+        } else {
+            println!("The migration would fail:")
         }
         for problem in problems.iter().take(PROBLEMS_MAX) {
             line(&format!("  {problem}"));
@@ -163,9 +164,10 @@ impl DryRun<'_> {
         };
         let leftovers = problems.ok(SOURCE, survey.run().await).unwrap_or_default();
         for leftover in leftovers.iter().filter(|leftover| !leftover.is_movable) {
-            match self.empties_source {
-                true => problems.add(SOURCE, &leftover.text),
-                false => line(&format!("Before --finish: {}", leftover.text)),
+            if self.empties_source {
+                problems.add(SOURCE, &leftover.text)
+            } else {
+                line(&format!("Before --finish: {}", leftover.text))
             }
         }
     }

@@ -209,9 +209,10 @@ async fn remove(bridge: &Bridge, sides: &[Listing; 2], created: &Created) -> Res
             continue;
         }
         let is_needed = sides[NEW].queues.contains_key(stream.unwrap_or(name));
-        let allows: fn(Counts) -> bool = match is_needed && !queue.is_stream() {
-            true => |counts| counts == Counts::default(),
-            false => |_| true,
+        let allows: fn(Counts) -> bool = if is_needed && !queue.is_stream() {
+            |counts| counts == Counts::default()
+        } else {
+            |_| true
         };
         if !old.delete_if(name, allows).await? {
             return Err(Closed::Lost(format!(
@@ -267,9 +268,10 @@ async fn remove_spares(bridge: &Bridge, [old, new]: &[Listing; 2]) -> Result<(),
             continue;
         };
         let allows: fn(Counts) -> bool =
-            match new.queues.contains_key(name) && !old.pinned.contains(name) {
-                true => |counts| counts == Counts::default(),
-                false => |_| true,
+            if new.queues.contains_key(name) && !old.pinned.contains(name) {
+                |counts| counts == Counts::default()
+            } else {
+                |_| true
             };
         if !bridge.controls[OLD].delete_if(spare, allows).await? {
             return Err(Closed::Lost(format!(

@@ -236,9 +236,10 @@ impl Forwarder {
         let Some(polls) = &mut self.polls else {
             return self.adjust_consumers();
         };
-        let credit = |queue: &str| match self.refused.contains_key(queue) {
-            true => 0,
-            false => {
+        let credit = |queue: &str| {
+            if self.refused.contains_key(queue) {
+                0
+            } else {
                 usize::from(PREFETCH).saturating_sub(*held.get(queue.as_bytes()).unwrap_or(&0))
             }
         };

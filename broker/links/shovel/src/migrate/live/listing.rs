@@ -60,10 +60,12 @@ impl Object {
 
     /// The time after its last consumer at which a broker deletes the queue; `None` if it stays.
     pub fn unused_lifetime(&self) -> Option<Duration> {
-        match self.flag("auto_delete") {
-            true => Some(Duration::ZERO),
-            false if self.is_stream() => None,
-            false => self.setting(setting::EXPIRES).map(Duration::from_millis),
+        if self.flag("auto_delete") {
+            Some(Duration::ZERO)
+        } else if self.is_stream() {
+            None
+        } else {
+            self.setting(setting::EXPIRES).map(Duration::from_millis)
         }
     }
 

@@ -96,9 +96,12 @@ impl View<'_> {
     /// The queues whose messages go from `side` to the other side.
     pub fn forwarded(&self, side: usize) -> Forwarded {
         let (here, there) = (&self.sides[side], &self.sides[1 - side]);
-        let source = |name: &String| match there.queues.get(name)?.is_stream() {
-            true => Some(Object::tap(name).name().to_owned()),
-            false => self.is_served_only_at(1 - side, name).then(|| name.clone()),
+        let source = |name: &String| {
+            if there.queues.get(name)?.is_stream() {
+                Some(Object::tap(name).name().to_owned())
+            } else {
+                self.is_served_only_at(1 - side, name).then(|| name.clone())
+            }
         };
         let (polled, consumed) = self
             .served

@@ -165,9 +165,10 @@ impl Spares {
         let surplus = round.surplus(queue).await?;
         // A second count covers a message that had reached only the spare, or that the statistics
         // did not yet show as unacked.
-        let lag = match round.is_served(name, OLD) {
-            true => STATISTICS_LAG,
-            false => Duration::ZERO,
+        let lag = if round.is_served(name, OLD) {
+            STATISTICS_LAG
+        } else {
+            Duration::ZERO
         };
         let count = match self.surplus.get(name) {
             Some((_, found_at)) if found_at.elapsed() < lag => return Ok(()),

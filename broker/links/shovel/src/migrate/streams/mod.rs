@@ -164,9 +164,10 @@ impl<'a> Streams<'a> {
         if step == Step::Unfinished || tracking == *known {
             return Ok(step);
         }
-        match known.is_null() {
-            true => self.destination(stream).finish(&tracking).await?,
-            false => self.destination(stream).update(&tracking).await?,
+        if known.is_null() {
+            self.destination(stream).finish(&tracking).await?
+        } else {
+            self.destination(stream).update(&tracking).await?
         };
         *known = tracking;
         Ok(Step::CopiedAll)

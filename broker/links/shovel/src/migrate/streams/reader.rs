@@ -150,9 +150,10 @@ impl Reader {
         chunk
             .for_each_message(CHUNK_BYTES_MAX, add)
             .map_err(|why| why.to_string())?;
-        match unpacked_bytes > CHUNK_BYTES_MAX {
-            true => Err(format!("it unpacks to more than {CHUNK_BYTES_MAX} bytes")),
-            false => Ok(()),
+        if unpacked_bytes > CHUNK_BYTES_MAX {
+            Err(format!("it unpacks to more than {CHUNK_BYTES_MAX} bytes"))
+        } else {
+            Ok(())
         }
     }
 

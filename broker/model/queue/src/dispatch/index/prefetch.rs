@@ -4,7 +4,7 @@ use super::KeyIndex;
 use crate::Seq;
 use crate::dispatch::keys::KeyId;
 use crate::dispatch::slots::Slot;
-use crate::prefetch::{BATCH_MESSAGES, Batch, prefetch};
+use crate::prefetch::{BATCH_MESSAGES, Prefetched, prefetch};
 use crate::ready::Hot;
 
 /// The state of fewer keys stays in the processor's cache.
@@ -20,15 +20,15 @@ impl KeyIndex {
 
     /// Prefetches the keys that go next. Returns their next messages of priority 0 if those are
     /// scattered over the backlog, as they are in fair order.
-    pub fn prefetch_turns(&mut self) -> Batch<Seq> {
+    pub fn prefetch_turns(&mut self) -> Prefetched<Seq> {
         let turns = self.eligible.next_turns().take(BATCH_MESSAGES);
-        let ids = Batch::from_iter(turns.map(|turn| turn.key()));
+        let ids = Prefetched::from_iter(turns.map(|turn| turn.key()));
         self.prefetched = ids.len();
         self.prefetch_keys(ids.iter().copied());
         if !self.rules.is_fair {
-            return Batch::new();
+            return Prefetched::new();
         }
-        let seqs = Batch::from_iter(ids.iter().map(|id| self.keys[*id].lane.first));
+        let seqs = Prefetched::from_iter(ids.iter().map(|id| self.keys[*id].lane.first));
         self.prefetch_slots(seqs.iter().copied());
         seqs
     }
@@ -48,7 +48,7 @@ impl KeyIndex {
         });
     }
 
-    fn prefetch_slots(&self, seqs: impl Iterator<Item = Seq>) -> Batch<&Option<Slot>> {
+    fn prefetch_slots(&self, seqs: impl Iterator<Item = Seq>) -> Prefetched<&Option<Slot>> {
         prefetch(seqs.filter_map(|seq| self.lanes.slots.cell(seq)), |cell| {
             *cell
         })

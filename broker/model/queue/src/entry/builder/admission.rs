@@ -116,9 +116,12 @@ impl EntryBuilder {
         &mut self,
         mut refuse: impl FnMut(u32, usize, usize, Offer) -> bool,
     ) {
-        self.judge(|op, at, slot, offer| match refuse(op, at, slot, offer) {
-            true => Verdict::Refuse,
-            false => Verdict::Take,
+        self.judge(|op, at, slot, offer| {
+            if refuse(op, at, slot, offer) {
+                Verdict::Refuse
+            } else {
+                Verdict::Take
+            }
         });
     }
 

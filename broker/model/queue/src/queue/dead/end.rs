@@ -93,9 +93,10 @@ impl Queue {
         if !self.settings.dead_letter && !has_letters && !self.is_ending() {
             return true;
         }
-        let has_due = match self.settings.is_delay_queue() {
-            true => self.account().waiting + self.admitted.0 > 0,
-            false => !self.is_closed() && (self.is_held_back() || self.has_due_messages(ctx)),
+        let has_due = if self.settings.is_delay_queue() {
+            self.account().waiting + self.admitted.0 > 0
+        } else {
+            !self.is_closed() && (self.is_held_back() || self.has_due_messages(ctx))
         };
         if ctx.is_mirrored && !self.is_ending() {
             self.mark_in_flight(ctx);
@@ -124,9 +125,10 @@ impl Queue {
             End::Closed
         };
         let is_done = !waits && dead.in_flight.is_empty();
-        let poll_ms = match waits {
-            true => ctx.now_ms.saturating_sub(dead.ending_since_ms) / 8,
-            false => 0,
+        let poll_ms = if waits {
+            ctx.now_ms.saturating_sub(dead.ending_since_ms) / 8
+        } else {
+            0
         };
         let poll_ms = poll_ms.clamp(POLL_MS, POLL_MS_MAX);
         self.ring(ctx.now_ms.saturating_add(poll_ms), ctx);

@@ -53,14 +53,15 @@ impl Queue {
             if !known.is_some_and(is_near) {
                 stream.by_time = Some(found);
             }
-            let cursor = match is_there {
-                true => Cursor {
+            let cursor = if is_there {
+                Cursor {
                     near: found.near,
                     ..Cursor::at(found.next)
-                },
+                }
+            } else {
                 // No message is that recent, so start where the stream ended when the consumer
                 // attached.
-                false => Cursor::at(cursor.next),
+                Cursor::at(cursor.next)
             };
             stream.place(index, Some(cursor));
         }

@@ -61,11 +61,12 @@ impl World {
         let got = peeked
             .iter()
             .map(|p| (p.seq, id_of(&p.message), p.redelivered));
-        match got.eq(expected.iter().copied()) {
-            true => Ok(()),
-            false => Err(format!(
+        if got.eq(expected.iter().copied()) {
+            Ok(())
+        } else {
+            Err(format!(
                 "queue {id}: peeked {peeked:?}, expected {expected:?}"
-            )),
+            ))
         }
     }
 
@@ -215,9 +216,10 @@ impl World {
 
     fn check_depth(&self, id: QueueId) -> Result<(), String> {
         let depth = self.node.machine.queue(id).ok_or("gone")?.depth();
-        match (depth.ready, depth.ready_bytes) == self.models[&id].ready() {
-            true => self.node.machine.check(),
-            false => Err(format!("{depth:?}")),
+        if (depth.ready, depth.ready_bytes) == self.models[&id].ready() {
+            self.node.machine.check()
+        } else {
+            Err(format!("{depth:?}"))
         }
     }
 }

@@ -264,7 +264,7 @@ impl Topology {
     }
 
     /// Sends a non-durable queue to the group that a new durable queue with its replicas would get.
-    pub(crate) fn wish_durable_group(&mut self, index: u64, queue: &QueueInfo, base: u32) {
+    pub(crate) fn request_durable_group(&mut self, index: u64, queue: &QueueInfo, base: u32) {
         if self.is_becoming_durable(queue) {
             return;
         }

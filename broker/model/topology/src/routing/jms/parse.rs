@@ -75,13 +75,12 @@ impl<'a> Parser<'a> {
 
     /// An atom without its quotes, or a number.
     fn word(&mut self) -> Parsed<&'a str> {
-        let (word, rest) = match self.accept("'") {
-            true => self.rest.split_once('\'').ok_or(MALFORMED)?,
-            false => {
-                let is_other = |c: char| !c.is_ascii_alphanumeric() && !"_.+-".contains(c);
-                self.rest
-                    .split_at(self.rest.find(is_other).unwrap_or(self.rest.len()))
-            }
+        let (word, rest) = if self.accept("'") {
+            self.rest.split_once('\'').ok_or(MALFORMED)?
+        } else {
+            let is_other = |c: char| !c.is_ascii_alphanumeric() && !"_.+-".contains(c);
+            self.rest
+                .split_at(self.rest.find(is_other).unwrap_or(self.rest.len()))
         };
         self.rest = rest;
         Ok(word)

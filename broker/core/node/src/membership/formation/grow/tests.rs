@@ -108,14 +108,14 @@ fn recover(disk: &SimDisk) -> (bool, Content) {
     if is_member {
         let mut state_of = |group| recovered.take_raft(group).checkpoint.expect("staged").1;
         let mut metadata = MetadataMachine::new(node.metadata());
-        leveret_cluster::raft::state_machine::Machine::restore(
+        leveret_cluster::raft::state_machine::ReplicatedState::restore(
             &mut metadata,
             state_of(METADATA_GROUP),
         )
         .expect("valid");
         let cluster = ClusterNode::for_test(&node, 1);
-        for mirrored in cluster.raft_groups().base_groups() {
-            let group = &mirrored.group;
+        for hosted in cluster.raft_groups().base_groups() {
+            let group = &hosted.group;
             group.restore(&state_of(group.id())).expect("valid");
             for (id, state) in group.pin_replica().queues() {
                 states.insert((group.id(), id), state.clone());
@@ -144,9 +144,10 @@ fn recover(disk: &SimDisk) -> (bool, Content) {
 /// A member has everything. A standalone node has what survives any restart.
 fn expected(is_member: bool, count: u32) -> Content {
     let all = || (0..count).collect();
-    match is_member {
-        true => [("durable".into(), all()), ("transient".into(), all())].into(),
-        false => [("durable".into(), (0..count).step_by(2).collect())].into(),
+    if is_member {
+        [("durable".into(), all()), ("transient".into(), all())].into()
+    } else {
+        [("durable".into(), (0..count).step_by(2).collect())].into()
     }
 }
 

@@ -176,9 +176,12 @@ pub(super) fn new_members(topology: &Topology, conditions: &Conditions, id: Grou
 /// Cancels an addition that cannot finish, which would block all other changes of its group.
 fn cancellation(group: &Group) -> Option<Move> {
     let mut adding = group.hosts_in(ReplicaState::Adding);
-    let is_unwanted = |host: &Host| match group.needs_refuge() {
-        true => host.is_leaving(),
-        false => group.must_go(host),
+    let is_unwanted = |host: &Host| {
+        if group.needs_refuge() {
+            host.is_leaving()
+        } else {
+            group.must_go(host)
+        }
     };
     let host = adding.find(|host| host.is_down || host.is_full || is_unwanted(host))?;
     Some(Move::new(group, host, Reason::Cancel))
@@ -222,10 +225,12 @@ fn addition(group: &Group) -> Option<Move> {
     staying.retain(|host| !group.must_go(host));
     let best = group.best_of(group.candidates(), &staying);
     let best = best.or_else(|| group.refuge())?;
-    match staying.len() < group.wanted() {
-        true => Some(Move::new(group, best, Reason::Rebuild)),
-        false if group.is_named(best) => Some(Move::new(group, best, Reason::Named)),
-        false => None,
+    if staying.len() < group.wanted() {
+        Some(Move::new(group, best, Reason::Rebuild))
+    } else if group.is_named(best) {
+        Some(Move::new(group, best, Reason::Named))
+    } else {
+        None
     }
 }
 

@@ -135,9 +135,12 @@ impl Cluster {
     }
 
     fn are_most_live(&self, nodes: impl Iterator<Item = u64>) -> bool {
-        let vote = |node| match self.conditions.reachable.contains(&node) {
-            true => 1,
-            false => -1,
+        let vote = |node| {
+            if self.conditions.reachable.contains(&node) {
+                1
+            } else {
+                -1
+            }
         };
         nodes.map(vote).sum::<i32>() > 0
     }

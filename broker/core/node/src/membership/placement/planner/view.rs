@@ -199,9 +199,10 @@ impl<'a> Group<'a> {
     /// The members with which the group would start again. Empty if no node can take it.
     pub(super) fn new_members(&self) -> Vec<&'a Host> {
         let mut left: Vec<&'a Host> = self.admissible().filter(|h| h.can_receive()).collect();
-        match left.iter().all(|host| self.must_go(host)) {
-            true => left.truncate(1),
-            false => left.retain(|host| !self.must_go(host)),
+        if left.iter().all(|host| self.must_go(host)) {
+            left.truncate(1)
+        } else {
+            left.retain(|host| !self.must_go(host))
         }
         let mut members = Vec::new();
         while members.len() < self.wanted()

@@ -12,7 +12,7 @@ use leveret_cluster::{GroupId, Recovered, RecoveredGroup};
 
 use crate::membership::placement::steps::{ReplicaStep, Running, replica_step};
 use crate::membership::placement::{LifecycleError, Replicas};
-use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::HostedGroup;
 use crate::replicas::state_machines::QueueMachine;
 
 /// Pause after a replica failed to start.
@@ -43,14 +43,10 @@ impl Replicas {
         let topology = self.base.topology();
         for (group, _) in topology.placed_groups() {
             // This also gives the node a session with each group that it is not in.
-            let Some(mirrored) = self
-                .groups
-                .mirrored(group)
-                .filter(|_| !busy.contains(&group))
-            else {
+            let Some(hosted) = self.groups.hosted(group).filter(|_| !busy.contains(&group)) else {
                 continue;
             };
-            let running = mirrored.raft.get().map(|raft| Running {
+            let running = hosted.raft.get().map(|raft| Running {
                 member: raft.member(),
                 is_new: matches!(raft.role(), Role::NoLeader { term: 0 }),
             });
@@ -76,7 +72,7 @@ impl Replicas {
 
     /// Returns whether the next step is due at once.
     async fn take_replica_step(self: &Arc<Self>, group: GroupId, step: ReplicaStep) -> bool {
-        let Some(mirrored) = self.groups.mirrored(group) else {
+        let Some(hosted) = self.groups.hosted(group) else {
             return false;
         };
         match step {
@@ -107,14 +103,14 @@ impl Replicas {
             }
             ReplicaStep::Stop => {
                 let _no_reclaim = self.groups.generations().hold_reclaim();
-                if let Err(reason) = self.delete_replica(mirrored).await {
+                if let Err(reason) = self.delete_replica(hosted).await {
                     self.halt(group, reason).await;
                 }
                 true
             }
             ReplicaStep::Inherit(member) => {
                 let _no_reclaim = self.groups.generations().hold_reclaim();
-                if let Err(reason) = self.inherit_replica(mirrored, member).await {
+                if let Err(reason) = self.inherit_replica(hosted, member).await {
                     self.halt(group, reason).await;
                 }
                 true
@@ -124,7 +120,7 @@ impl Replicas {
                 false
             }
             ReplicaStep::Elect => {
-                if let Some(raft) = mirrored.raft.get() {
+                if let Some(raft) = hosted.raft.get() {
                     raft.start_first_election().await;
                 }
                 false
@@ -169,16 +165,16 @@ impl Replicas {
 
     async fn inherit_replica(
         self: &Arc<Self>,
-        mirrored: &Mirrored,
+        hosted: &HostedGroup,
         member: MemberId,
     ) -> Result<(), LifecycleError> {
-        let Some(old) = self.stop_group(mirrored).await? else {
+        let Some(old) = self.stop_group(hosted).await? else {
             return Ok(());
         };
         let (group, generation) = (old.group(), generation_of(old.member()));
-        mirrored.group.recreate(generation);
+        hosted.group.recreate(generation);
         let (store, now_ms) = (Arc::clone(self.base.store()), self.base.now_ms());
-        let replica = Arc::clone(&mirrored.group);
+        let replica = Arc::clone(&hosted.group);
         let mut machine = QueueMachine::new(replica, Box::new(move || now_ms), generation);
         let inherit = move || store.inherit_group(old.log(), &mut machine, member);
         let inherited = leveret_host::spawn_blocking(inherit).await?;
@@ -192,12 +188,12 @@ impl Replicas {
         member: MemberId,
         recovered: RecoveredGroup,
     ) -> Result<(), LifecycleError> {
-        let mirrored = self
+        let hosted = self
             .groups
-            .mirrored(group)
+            .hosted(group)
             .ok_or(LifecycleError::NoSuchGroup)?;
-        self.run_group(mirrored, member, recovered).await?;
-        if let Some(raft) = mirrored.raft.get() {
+        self.run_group(hosted, member, recovered).await?;
+        if let Some(raft) = hosted.raft.get() {
             leveret_host::spawn(Arc::clone(self).follow_placed_role(raft));
         }
         Ok(())
@@ -205,25 +201,25 @@ impl Replicas {
 
     /// Follows this node's role for as long as a placed replica runs.
     async fn follow_placed_role(self: Arc<Self>, raft: Arc<NodeGroup>) {
-        let Some(mirrored) = self.groups.mirrored(raft.group()) else {
+        let Some(hosted) = self.groups.hosted(raft.group()) else {
             return;
         };
-        while mirrored.raft.is(&raft) && !self.groups.is_stopping() {
-            self.roles.follow_role_of(mirrored, &raft).await;
+        while hosted.raft.is(&raft) && !self.groups.is_stopping() {
+            self.roles.follow_role_of(hosted, &raft).await;
         }
     }
 
-    async fn delete_replica(&self, mirrored: &Mirrored) -> Result<(), LifecycleError> {
-        let group = mirrored.group.id();
-        let Some(old) = self.stop_group(mirrored).await? else {
+    async fn delete_replica(&self, hosted: &HostedGroup) -> Result<(), LifecycleError> {
+        let group = hosted.group.id();
+        let Some(old) = self.stop_group(hosted).await? else {
             return Ok(());
         };
-        self.count_lost_messages(mirrored, &old);
+        self.count_lost_messages(hosted, &old);
         drop(old);
         self.remove_files(group).await?;
         // The messages stay live until no checkpoint refers to them.
-        mirrored.group.recreate(0);
-        mirrored.not_led_by(self.groups.id());
+        hosted.group.recreate(0);
+        hosted.not_led_by(self.groups.id());
         tracing::info!(group, "deleted this node's replica of a group");
         Ok(())
     }

@@ -13,7 +13,7 @@ use leveret_host::Age;
 use leveret_topology::{FormGroup, NodeState, Topology};
 
 use crate::membership::placement::{LifecycleError, Replicas};
-use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::HostedGroup;
 use crate::replicas::groups::electable::can_elect;
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::groups::member_ids::{generation, lacks_log};
@@ -29,26 +29,25 @@ impl Replicas {
             // The local metadata may be stale.
             return;
         }
-        for mirrored in self.transient() {
-            let group = mirrored.group.id();
-            let Some(raft) = mirrored.raft.get() else {
+        for hosted in self.transient() {
+            let group = hosted.group.id();
+            let Some(raft) = hosted.raft.get() else {
                 if is_placed(group) {
                     self.recreate_if_due(group);
                 }
                 continue;
             };
             let leads = matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. });
-            let report = match lacks_log(&raft) {
-                true => Some(LogReport::Nothing),
-                false => {
-                    let is_needed = self.groups.generations().reports().needs_leader_report(
-                        &self.base.topology(),
-                        group,
-                        leveret_host::now(),
-                    );
-                    (leads && is_needed && self.groups.has_leader_lease(mirrored))
-                        .then_some(LogReport::Led)
-                }
+            let report = if lacks_log(&raft) {
+                Some(LogReport::Nothing)
+            } else {
+                let is_needed = self.groups.generations().reports().needs_leader_report(
+                    &self.base.topology(),
+                    group,
+                    leveret_host::now(),
+                );
+                (leads && is_needed && self.groups.has_leader_lease(hosted))
+                    .then_some(LogReport::Led)
             };
             if let Some(report) = report {
                 let generation = generation_of(raft.member());
@@ -118,10 +117,10 @@ impl Replicas {
 
     /// Starts the new generation of each group that the metadata has recreated.
     pub(crate) fn follow_generations(self: &Arc<Self>) {
-        for (at, mirrored) in self.groups.base_groups().iter().enumerate() {
-            let group = mirrored.group.id();
+        for (at, hosted) in self.groups.base_groups().iter().enumerate() {
+            let group = hosted.group.id();
             let formed = self.base.topology().formed(group).cloned();
-            let (Some(formed), Some(raft)) = (formed, mirrored.raft.get()) else {
+            let (Some(formed), Some(raft)) = (formed, hosted.raft.get()) else {
                 continue;
             };
             let now = generation_of(raft.member());
@@ -162,34 +161,33 @@ impl Replicas {
 
     /// Stops the group's current generation on this node and starts a later one.
     async fn switch_generation(&self, at: usize, generation: u32) -> Result<(), LifecycleError> {
-        let mirrored = self
+        let hosted = self
             .groups
             .base_groups()
             .get(at)
             .ok_or(LifecycleError::NoSuchGroup)?;
-        let group = mirrored.group.id();
+        let group = hosted.group.id();
         tracing::warn!(
             group,
             generation,
             "the group is recreated empty; the messages in its non-durable queues are lost. The queues stay declared, and durable queues are not affected"
         );
-        mirrored.session.set_leader(None);
-        let Some(old) = self.stop_group(mirrored).await? else {
+        hosted.session.set_leader(None);
+        let Some(old) = self.stop_group(hosted).await? else {
             return Ok(());
         };
-        self.count_lost_messages(mirrored, &old);
+        self.count_lost_messages(hosted, &old);
         // Drop the log only now: nothing may be applied or appended after the drop.
         old.log().drop_log()?;
         drop(old);
-        mirrored.group.recreate(generation);
+        hosted.group.recreate(generation);
         let me = self.groups.own_member(group, generation);
-        self.run_group(mirrored, me, RecoveredGroup::default())
-            .await
+        self.run_group(hosted, me, RecoveredGroup::default()).await
     }
 
     /// Counts the messages of the stopped replica `old` as damaged if its group was recreated after
     /// a power cut. Of the running voters that still have the log, only the first one counts.
-    pub(super) fn count_lost_messages(&self, mirrored: &Mirrored, old: &NodeGroup) {
+    pub(super) fn count_lost_messages(&self, hosted: &HostedGroup, old: &NodeGroup) {
         let group = old.group();
         let ended = generation_of(old.member());
         let losses = self.groups.generations().reports();
@@ -206,13 +204,13 @@ impl Replicas {
                 .any(|id| id < self.groups.id() && has_log(id));
         drop(topology);
         if counts {
-            mirrored.group.count_lost();
+            hosted.group.count_lost();
         }
     }
 
-    fn transient(&self) -> impl Iterator<Item = &Mirrored> {
+    fn transient(&self) -> impl Iterator<Item = &HostedGroup> {
         let groups = self.groups.all_groups();
-        groups.filter(|mirrored| !is_durable(mirrored.group.id()))
+        groups.filter(|hosted| !is_durable(hosted.group.id()))
     }
 }
 

@@ -125,9 +125,10 @@ pub(crate) fn record_losses(
 ) -> io::Result<()> {
     let losses = losses(&**disk, data_dir, salvage);
     let now_ms = crate::base::clock::Clock::default().now_ms();
-    match losses.is_empty() {
-        true => Ok(()),
-        false => Ledger::open(Arc::clone(disk), data_dir).add(&losses, now_ms),
+    if losses.is_empty() {
+        Ok(())
+    } else {
+        Ledger::open(Arc::clone(disk), data_dir).add(&losses, now_ms)
     }
 }
 
@@ -149,15 +150,16 @@ pub(super) fn check(
         )?;
         return Ok(Verdict::Damaged);
     }
-    let (advice, heading) = match is_only_member(&**disk, data_dir) {
-        true => (
+    let (advice, heading) = if is_only_member(&**disk, data_dir) {
+        (
             "This node is the only member of a cluster, so no other node can repair it.",
             "If it does not start, a repair gives up:",
-        ),
-        false => (
+        )
+    } else {
+        (
             "This node is a member of a cluster. Start it: it repairs its data from the other nodes.",
             "If it waits although all nodes run, a repair gives up as much of this as no other node has:",
-        ),
+        )
     };
     writeln!(out, "{advice}")?;
     // Nothing is written, so only the directory matters.

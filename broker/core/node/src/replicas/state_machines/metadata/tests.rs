@@ -258,7 +258,7 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
     .expect("the node starts");
     let cluster = ClusterNode::for_test(&node, 1);
     node.join(&cluster);
-    let mirrored = &cluster.raft_groups().base_groups()[0];
+    let hosted = &cluster.raft_groups().base_groups()[0];
     let beginning = LeaderInit {
         term: 1,
         queues: Vec::new(),
@@ -269,18 +269,18 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
         end: Location(0),
         now_ms: 0,
     };
-    let leader = mirrored.group.become_leader(beginning, BTreeSet::new);
+    let leader = hosted.group.become_leader(beginning, BTreeSet::new);
     let first = BatchBuilder::default().finish(None);
-    let applied = mirrored
+    let applied = hosted
         .group
         .apply((1, 1), &first, Location(1), Location(0), 0);
     applied.expect("a well-formed entry");
-    mirrored.session.set_leader(Some(leader));
+    hosted.session.set_leader(Some(leader));
     let spec = ConsumerSpec::new(Arc::new(()), 1);
     let ticket = PendingReply::new(Question::Attach, Arc::default());
-    mirrored.session.attach(7, spec, false, &ticket);
+    hosted.session.attach(7, spec, false, &ticket);
     node.metadata()
         .take_over(9, Topology::default(), &Applied::default());
     assert!(!ticket.is_answered(), "{:?}", ticket.get());
-    assert_eq!(mirrored.group.leader_term(), 0);
+    assert_eq!(hosted.group.leader_term(), 0);
 }

@@ -35,9 +35,10 @@ struct Buffer {
 }
 
 fn credit(channel: &SessionChannel, client: &ClientSession) -> usize {
-    match client.base.bodies().memory_budget().is_exceeded() {
-        true => BYTES_MIN,
-        false => (SHARED_BYTES / channel.consumers.count().max(1)).clamp(BYTES_MIN, BYTES_MAX),
+    if client.base.bodies().memory_budget().is_exceeded() {
+        BYTES_MIN
+    } else {
+        (SHARED_BYTES / channel.consumers.count().max(1)).clamp(BYTES_MIN, BYTES_MAX)
     }
 }
 

@@ -211,10 +211,11 @@ impl StreamPublisher {
 /// Checks that the messages of one publishing id fit into one entry.
 fn check_batch(client: &ClientSession, messages: usize, bytes: usize) -> Result<(), Fault> {
     let bytes_max = client.parts.queues.transaction_bytes_max();
-    match (1..=usize::from(u16::MAX)).contains(&messages) && bytes <= bytes_max {
-        true => Ok(()),
-        false => Err(Fault::precondition(format!(
+    if (1..=usize::from(u16::MAX)).contains(&messages) && bytes <= bytes_max {
+        Ok(())
+    } else {
+        Err(Fault::precondition(format!(
             "a batch must have 1 to 65535 messages, and at most {bytes_max} bytes"
-        ))),
+        )))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leveret_cluster::GroupId;
 use leveret_queue::SessionId;
 use leveret_replication::leader::ReplicatedGroup;
-use leveret_replication::session::{Leader, Session};
+use leveret_replication::session::{GroupSession, Leader};
 use leveret_replication::{BodyStore, FromLeader, GroupHost, Transport};
 use parking_lot::Mutex;
 
@@ -16,13 +16,13 @@ use crate::replicas::groups::raft_slot::RaftSlot;
 use crate::replicas::ids::LinkId;
 
 /// This node's part in one replicated queue group.
-pub(crate) struct Mirrored {
+pub(crate) struct HostedGroup {
     /// The replica's state, and the leader logic that runs while this node leads.
     pub group: Arc<ReplicatedGroup>,
     /// The group's Raft instance.
     pub raft: RaftSlot,
     /// This node's session with the group's leader.
-    pub session: Arc<Session>,
+    pub session: Arc<GroupSession>,
     /// Leader changes that this node observed.
     pub(super) changes: Changes,
     /// The leader with which the session last reattached its consumers, and the connections that it
@@ -35,14 +35,14 @@ pub(crate) struct Mirrored {
 /// The numbers of the inbound connection from a leader and of the outbound connection to it.
 type ConnectionPair = (LinkId, LinkId);
 
-impl Mirrored {
+impl HostedGroup {
     pub(super) fn new(
         id: GroupId,
         session: SessionId,
         bodies: &Arc<BodyStore>,
         transport: &Arc<dyn GroupTransport>,
-    ) -> Mirrored {
-        Mirrored {
+    ) -> HostedGroup {
+        HostedGroup {
             group: Arc::new(ReplicatedGroup::new(
                 id,
                 session.node,
@@ -54,7 +54,7 @@ impl Mirrored {
             changes: Changes::default(),
             via: Mutex::default(),
             lease_until_ms: AtomicU64::new(0),
-            session: Arc::new(Session::new(
+            session: Arc::new(GroupSession::new(
                 session,
                 id,
                 Arc::clone(transport) as Arc<dyn Transport>,
