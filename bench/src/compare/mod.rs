@@ -236,7 +236,7 @@ pub fn plot_report(report: &serde_json::Value, folder: &Path) -> Result<()> {
 
 /// Today in UTC as year-month-day.
 fn today() -> String {
-    time::UtcDateTime::now().date().to_string()
+    chrono::Utc::now().date_naive().to_string()
 }
 
 impl Compare {

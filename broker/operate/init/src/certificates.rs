@@ -2,7 +2,9 @@
 //! operator's files.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
+use leveret_host::wall_time;
 use leveret_tls::{Credentials, Files, certificates_as_text, chain_file_expiry};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -11,7 +13,6 @@ use rcgen::{
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{ServerName, UnixTime};
 use sha2::{Digest, Sha256};
-use time::{Duration, OffsetDateTime};
 
 use crate::folder::{Access, Folder, hex, read_text};
 use crate::installation::{Installation, OwnFiles};
@@ -23,12 +24,12 @@ const CERTIFICATE_FILE: &str = "server.pem";
 const KEY_FILE: &str = "server.key";
 
 /// Apple's systems refuse a server's certificate that lasts more than 825 days.
-const VALIDITY: Duration = Duration::days(730);
-const CA_VALIDITY: Duration = Duration::days(3650);
+const VALIDITY: Duration = Duration::from_hours(730 * 24);
+const CA_VALIDITY: Duration = Duration::from_hours(3650 * 24);
 /// A run renews a certificate that expires this soon. `doctor` warns later, from 30 days.
-const RENEWAL_PERIOD: Duration = Duration::days(90);
+const RENEWAL_PERIOD: Duration = Duration::from_hours(90 * 24);
 /// A certificate is valid this long before its issue, for clients whose clocks are behind.
-const CLOCK_TOLERANCE: Duration = Duration::days(1);
+const CLOCK_TOLERANCE: Duration = Duration::from_hours(24);
 
 /// Plans the CA file, and each host's certificate and key. Returns notes for the operator.
 pub(crate) fn plan(
@@ -80,13 +81,11 @@ pub(crate) fn plan(
     Ok(notes)
 }
 
-fn now() -> OffsetDateTime {
-    leveret_host::wall_time().into()
-}
-
 /// A file that cannot be used counts as expired.
 fn expires_within(path: &Path, period: Duration) -> bool {
-    chain_file_expiry(path).is_none_or(|end_s| end_s < (now() + period).unix_timestamp())
+    let limit = (wall_time() + period).duration_since(UNIX_EPOCH);
+    let limit_s = limit.unwrap_or_default().as_secs().cast_signed();
+    chain_file_expiry(path).is_none_or(|end_s| end_s < limit_s)
 }
 
 /// Issues certificates for `hosts`. Returns the text of the CA file, which was `current`.
@@ -176,8 +175,8 @@ fn parameters(
     parameters
         .distinguished_name
         .push(DnType::CommonName, common_name);
-    parameters.not_before = now() - CLOCK_TOLERANCE;
-    parameters.not_after = now() + validity;
+    parameters.not_before = (wall_time() - CLOCK_TOLERANCE).into();
+    parameters.not_after = (wall_time() + validity).into();
     // The default follows from the key, and browsers refuse a serial number that is used twice.
     let mut serial = [0; 16];
     leveret_host::random::fill(&mut serial).map_err(failed)?;

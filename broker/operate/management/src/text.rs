@@ -1,7 +1,7 @@
 //! Names in paths, and times, as RabbitMQ writes them.
 
+use chrono::{DateTime, SecondsFormat};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use time::UtcDateTime;
 
 const KEPT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
@@ -35,13 +35,10 @@ pub fn query(text: &str) -> Vec<(String, String)> {
 
 /// Formats milliseconds since 1970 as `2026-11-21T16:55:14.929+00:00`, capped at the year 9999.
 pub fn timestamp(ms: u64) -> String {
-    let time = UtcDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
-    let time = time.unwrap_or(UtcDateTime::MAX);
-    let (hour, minute, second, milli) = time.as_hms_milli();
-    format!(
-        "{}T{hour:02}:{minute:02}:{second:02}.{milli:03}+00:00",
-        time.date()
-    )
+    const LAST_MS: u64 = 253_402_300_799_999;
+    let time = DateTime::from_timestamp_millis(ms.min(LAST_MS).cast_signed());
+    time.unwrap_or_default()
+        .to_rfc3339_opts(SecondsFormat::Millis, false)
 }
 
 /// Formats a UTC time in whole seconds, like RabbitMQ's shovel timestamps.
