@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use common::NoReplica;
 use common::network::Router;
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::group::{GroupConfig, RaftGroup, Role};
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
 use leveret_cluster::raft::state_machine::{Committed, ReplicatedState};
@@ -111,7 +112,7 @@ async fn run(dir: &Path, kind: u32, window: u64, seconds: u64, bytes: usize) {
         groups.push(group);
         stores.push(store);
     }
-    let members: BTreeSet<u64> = (1..=3).map(|id| member_id(id, 0)).collect();
+    let members: BTreeSet<MemberId> = (1..=3).map(|id| member_id(id, 0)).collect();
     groups[0].initialize(members).await.expect("a new group");
     let (leader, term) = loop {
         let leading = groups.iter().find_map(|group| match group.role() {

@@ -2,8 +2,7 @@
 //!
 //! Give an id a type if private code carries it beside another number. Wrap it where it is created,
 //! decoded or read from a stored or sent record, and unwrap it only at the same kinds of places.
-//! An id that most functions take and return, such as a [`NodeId`](crate::wire::hello::NodeId) or a
-//! [`MemberId`](crate::raft::types::MemberId), stays an alias, or each call would convert it.
+//! The ids that several crates share, such as [`leveret_bytes::MemberId`], are in `leveret-bytes`.
 
 /// The [number](crate::boot) of one run of a node's process. A later run has a higher one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_bytes::MemberId;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::group::{
     GroupConfig, GroupError, ProposeError, RaftGroup, Role, Timing,
 };
 use leveret_cluster::raft::reconcile::{Step, Wanted};
-use leveret_cluster::raft::types::{MemberId, Payload, Term, member_id, node_of, rank};
+use leveret_cluster::raft::types::{Payload, Term, member_id, node_of, rank};
 use leveret_cluster::{GroupId, LogStore, Recovered};
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use openraft_rt_tokio::TokioRuntime;

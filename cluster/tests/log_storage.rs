@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::checkpoint::Head;
 use leveret_cluster::raft::log_storage::{LogStorage, RaftLog};
 use leveret_cluster::raft::runtime::NodeRuntime;
@@ -201,7 +202,7 @@ impl Run {
                 let term = state.vote.map_or(1, |vote| vote.leader_id.term);
                 let vote = Vote {
                     committed: random.below(2) == 0,
-                    ..Vote::new(term + random.below(3), random.below(4))
+                    ..Vote::new(term + random.below(3), MemberId(random.below(4)))
                 };
                 state.vote = Some(vote);
                 self.note();
@@ -606,7 +607,7 @@ fn truncation_barrier_carries_across_blank_entry() {
     let (term, _) = <NodeRuntime as AsyncRuntime>::Watch::channel(None);
     let machine = StateMachine::<NodeRuntime, Remember>::new(
         seen.clone(),
-        0,
+        MemberId(0),
         None,
         Location::ZERO,
         Arc::clone(&store),
@@ -672,7 +673,7 @@ fn restart_after_snapshot_skips_truncated_entries() {
         appended.expect("appended");
         let machine = StateMachine::<NodeRuntime, Remember>::new(
             Remember::default(),
-            0,
+            MemberId(0),
             None,
             Location::ZERO,
             Arc::clone(&store),
@@ -740,7 +741,7 @@ fn checkpoint_waits_until_referenced_records_are_durable() {
     drive(&store, &disk, async {
         let machine = StateMachine::<NodeRuntime, Moving>::new(
             Moving(Arc::clone(&store)),
-            0,
+            MemberId(0),
             None,
             Location::ZERO,
             Arc::clone(&store),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clock::Clock;
 use futures_util::{StreamExt, stream};
+use leveret_bytes::MemberId;
 use leveret_cluster::peers::{Handlers, Inbound, Peers};
 use leveret_cluster::raft::group::{GroupConfig, ProposeError, RaftGroup, Role};
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
@@ -136,7 +137,7 @@ impl Cluster {
         for (id, listener) in (1..).zip(listeners) {
             nodes.push(Node::start_with(id, listener, &ports, network).await);
         }
-        let members: BTreeSet<u64> = (1..=count as u64).map(|id| member_id(id, 0)).collect();
+        let members: BTreeSet<MemberId> = (1..=count as u64).map(|id| member_id(id, 0)).collect();
         for node in &nodes {
             for (group, _) in &node.groups {
                 let _ = group.initialize(members.clone()).await;

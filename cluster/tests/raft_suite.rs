@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::log_storage::{LogStorage, RaftLog};
 use leveret_cluster::raft::runtime::NodeRuntime;
 use leveret_cluster::raft::state_machine::StateMachine;
@@ -42,7 +43,7 @@ impl StoreBuilder<TokioTypes, Log, ReplicatedState, Guard> for Builder {
         let (term, _) = <NodeRuntime as AsyncRuntime>::Watch::channel(None);
         let (machine, _) = ReplicatedState::new(
             Remember::default(),
-            0,
+            MemberId(0),
             None,
             Default::default(),
             Arc::clone(&store),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
-use leveret_bytes::{DataFeature, HasDataVersion};
+use leveret_bytes::{DataFeature, HasDataVersion, MemberId};
 use leveret_host::sync::WaitMutex;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
@@ -21,7 +21,7 @@ use super::continuity;
 use crate::raft::checkpoint::Head;
 use crate::raft::flush::FlushQueue;
 use crate::raft::log_index::LogIndex;
-use crate::raft::types::{LogId, MemberId};
+use crate::raft::types::LogId;
 use crate::version::{self, Version};
 use crate::{DurableWatch, GroupId, GroupLog, is_placed, is_raft};
 

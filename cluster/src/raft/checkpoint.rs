@@ -8,9 +8,10 @@
 //! may be newer than that location; replay arrives at the same values again.
 
 use bytes::Bytes;
+use leveret_bytes::MemberId;
 
 use super::codec::{self, Malformed, Reader};
-use super::types::{LogId, MemberId, StoredMembership, Vote};
+use super::types::{LogId, StoredMembership, Vote};
 
 const VERSION: u8 = 1;
 
@@ -56,7 +57,7 @@ impl Head {
         if reader.u8(what)? != VERSION {
             return Err(Malformed(what));
         }
-        let member = reader.u64(what)?;
+        let member = reader.member(what)?;
         let vote = match reader.u8(what)? {
             0 => None,
             1 => Some(codec::take_vote(&mut reader)?),
@@ -81,10 +82,11 @@ mod tests {
 
     #[test]
     fn head_round_trips_and_rejects_truncation() {
-        let membership = Membership::new_with_defaults(vec![[1, 2].into()], [3]);
+        let membership =
+            Membership::new_with_defaults(vec![[1, 2].map(MemberId).into()], [MemberId(3)]);
         let head = Head {
-            member: 7,
-            vote: Some(Vote::new_committed(3, 7)),
+            member: MemberId(7),
+            vote: Some(Vote::new_committed(3, MemberId(7))),
             purged: Some(log_id(1, 4)),
             applied: Some(log_id(2, 9)),
             membership: StoredMembership::new(Some(log_id(1, 0)), membership),

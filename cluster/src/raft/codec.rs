@@ -28,10 +28,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, MemberId};
 
 use super::types::{
-    Body, LeaderId, LogId, MemberId, Membership, Payload, StoredMembership, Vote, body_kind, log_id,
+    Body, LeaderId, LogId, Membership, Payload, StoredMembership, Vote, body_kind, log_id,
 };
 
 /// The encoded size of a vote.
@@ -88,6 +88,11 @@ impl<'a> Reader<'a> {
         self.take(what).map(u64::from_le_bytes)
     }
 
+    /// Reads a member's id.
+    pub fn member(&mut self, what: &'static str) -> Result<MemberId, Malformed> {
+        self.u64(what).map(MemberId)
+    }
+
     /// The next `count` bytes.
     ///
     /// # Errors
@@ -131,7 +136,8 @@ pub(crate) fn take_vote(reader: &mut Reader<'_>) -> Result<Vote, Malformed> {
         1 => true,
         _ => return Err(Malformed("vote")),
     };
-    let (term, voted_for) = (reader.u64("vote")?, reader.u64("vote")?);
+    let term = reader.u64("vote")?;
+    let voted_for = reader.member("vote")?;
     let leader_id = LeaderId { term, voted_for };
     Ok(Vote {
         leader_id,
@@ -224,7 +230,7 @@ fn take_members(reader: &mut Reader<'_>) -> Result<BTreeSet<MemberId>, Malformed
     }
     let mut members = BTreeSet::new();
     for _ in 0..count {
-        let member = reader.u64(what)?;
+        let member = reader.member(what)?;
         if members.last().is_some_and(|last| *last >= member) {
             return Err(Malformed(what));
         }
@@ -288,13 +294,13 @@ mod tests {
     use super::*;
 
     fn membership() -> Membership {
-        let configs = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([2, 3, 4 << 16])];
-        Membership::new_with_defaults(configs, [9])
+        let configs = [[1, 2, 3], [2, 3, 4 << 16]].map(|ids| ids.map(MemberId).into());
+        Membership::new_with_defaults(configs.into(), [MemberId(9)])
     }
 
     #[test]
     fn values_round_trip() {
-        let vote = Vote::new_committed(7, 3);
+        let vote = Vote::new_committed(7, MemberId(3));
         let stored = StoredMembership::new(Some(log_id(2, 5)), membership());
         let mut out = Vec::new();
         put_vote(&mut out, &vote);
@@ -328,7 +334,7 @@ mod tests {
     #[test]
     fn layout_is_stable() {
         let mut out = Vec::new();
-        put_vote(&mut out, &Vote::new(0x0102, 0x0304));
+        put_vote(&mut out, &Vote::new(0x0102, MemberId(0x0304)));
         assert_eq!(
             out,
             [
@@ -338,7 +344,8 @@ mod tests {
             ]
             .concat()
         );
-        let membership = Membership::new_with_defaults(vec![BTreeSet::from([5])], [6]);
+        let membership =
+            Membership::new_with_defaults(vec![BTreeSet::from([MemberId(5)])], [MemberId(6)]);
         let bytes = encode_body(&Body::Membership(membership));
         let expected: &[&[u8]] = &[
             &[3, 1, 1, 0, 5],

@@ -1,11 +1,12 @@
 //! A Raft group's metrics for operators.
 
+use leveret_bytes::MemberId;
 use leveret_storage::Histogram;
 use openraft::rt::{AsyncRuntime, WatchReceiver};
 
 use super::group::RaftGroup;
 use super::state_machine::ReplicatedState;
-use super::types::{MemberId, Term};
+use super::types::Term;
 
 /// One member's current view of a group. Log indexes are 0 before the first entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,20 +1,24 @@
 //! Trace events for votes, leaders and applied entries. The simulation checks Raft's safety with them.
 
-use super::types::{Body, Entry, MemberId, Vote};
+use leveret_bytes::MemberId;
+
+use super::types::{Body, Entry, Vote};
 use crate::GroupId;
 
 const TARGET: &str = "leveret_raft_history";
 
 pub(super) fn voted(group: GroupId, vote: &Vote) {
     if vote.committed {
-        let (term, member) = (vote.leader_id.term, vote.leader_id.voted_for);
+        let term = vote.leader_id.term;
+        let member = vote.leader_id.voted_for.0;
         tracing::trace!(target: TARGET, group, member, term, "accepted a leader");
     }
 }
 
 /// Raft was told that `vote` is on disk or, with `is_read`, has read it.
 pub(super) fn stored_vote(group: GroupId, vote: &Vote, is_read: bool) {
-    let (term, member) = (vote.leader_id.term, vote.leader_id.voted_for);
+    let term = vote.leader_id.term;
+    let member = vote.leader_id.voted_for.0;
     tracing::trace!(target: TARGET, group, member, term, is_read, "stored vote");
 }
 
@@ -25,6 +29,6 @@ pub(super) fn applying(group: GroupId, member: MemberId, entries: &[Entry]) {
             Body::Normal(payload) => crc32c::crc32c(payload.encoded()),
             _ => 0,
         };
-        tracing::trace!(target: TARGET, group, member, term, index, checksum = sum(), "applying");
+        tracing::trace!(target: TARGET, group, member = member.0, term, index, checksum = sum(), "applying");
     }
 }

@@ -95,6 +95,7 @@ pub(super) fn install(applied: Option<LogId>, last: Option<LogId>) -> Checked {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::MemberId;
     use leveret_storage::Location;
     use openraft::entry::RaftEntry;
 
@@ -108,7 +109,7 @@ mod tests {
 
     /// A log that has purged entry 4, has entry 5 of term 2, and has voted in term 3.
     fn log() -> LogIndex {
-        let mut log = LogIndex::restored(None, Some(Vote::new(3, 1)), Some(log_id(1, 4)));
+        let mut log = LogIndex::restored(None, Some(Vote::new(3, MemberId(1))), Some(log_id(1, 4)));
         log.push(log_id(2, 5), Location::new(1, 4096), 1);
         log
     }
@@ -132,11 +133,26 @@ mod tests {
     #[test]
     fn member_votes_once_in_a_term() {
         let replaces = |old, new| vote(Some(old), new).is_ok();
-        assert!(replaces(Vote::new(3, 1), Vote::new(4, 2)));
-        assert!(replaces(Vote::new(3, 1), Vote::new_committed(3, 2)));
-        assert!(!replaces(Vote::new(3, 1), Vote::new(3, 2)));
-        assert!(!replaces(Vote::new(3, 1), Vote::new_committed(2, 1)));
-        assert!(!replaces(Vote::new_committed(3, 1), Vote::new(3, 1)));
+        assert!(replaces(
+            Vote::new(3, MemberId(1)),
+            Vote::new(4, MemberId(2))
+        ));
+        assert!(replaces(
+            Vote::new(3, MemberId(1)),
+            Vote::new_committed(3, MemberId(2))
+        ));
+        assert!(!replaces(
+            Vote::new(3, MemberId(1)),
+            Vote::new(3, MemberId(2))
+        ));
+        assert!(!replaces(
+            Vote::new(3, MemberId(1)),
+            Vote::new_committed(2, MemberId(1))
+        ));
+        assert!(!replaces(
+            Vote::new_committed(3, MemberId(1)),
+            Vote::new(3, MemberId(1))
+        ));
     }
 
     #[test]

@@ -11,10 +11,11 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use leveret_bytes::MemberId;
 use leveret_storage::{Location, Record, RecordKind, ReplayError};
 
 use super::codec::{self, Reader};
-use super::types::{LogId, MemberId, Term, Vote, log_id};
+use super::types::{LogId, Term, Vote, log_id};
 
 /// Payload of a `Truncate` record that voids every entry, as there is no index before the first.
 pub(super) const TRUNCATE_ALL: &[u8] = &[1];
@@ -305,7 +306,7 @@ impl LogIndex {
             }
             RecordKind::Commit => self.committed = self.committed.max(Some(id)),
             RecordKind::GroupCreated => {
-                self.member = Some(Reader::new(&record.payload).u64("member")?);
+                self.member = Some(Reader::new(&record.payload).member("member")?);
             }
             RecordKind::GroupDropped => *self = LogIndex::default(),
             _ => {}

@@ -15,7 +15,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::types::{MemberId, Membership, node_of};
+use leveret_bytes::MemberId;
+
+use super::types::{Membership, node_of};
 
 /// A learner is promoted when it lags by fewer entries than this. A busy group has more in flight.
 pub(super) const NEAR_ENTRIES: u64 = 512;
@@ -132,21 +134,32 @@ mod tests {
     use super::super::types::member_id;
     use super::*;
 
-    fn membership(configs: &[&[u64]], learners: &[u64]) -> Membership {
+    const M1: MemberId = MemberId(1);
+    const M2: MemberId = MemberId(2);
+    const M3: MemberId = MemberId(3);
+    const M4: MemberId = MemberId(4);
+    const M5: MemberId = MemberId(5);
+
+    fn membership(configs: &[&[MemberId]], learners: &[MemberId]) -> Membership {
         let configs = configs.iter().map(|c| c.iter().copied().collect());
         Membership::new_with_defaults(configs.collect(), learners.iter().copied())
     }
 
-    fn step(membership: &Membership, lag: &[(u64, u64)], voters: &[u64], gone: &[u64]) -> Step {
-        step_of(1, membership, lag, voters, gone)
+    fn step(
+        membership: &Membership,
+        lag: &[(MemberId, u64)],
+        voters: &[MemberId],
+        gone: &[MemberId],
+    ) -> Step {
+        step_of(M1, membership, lag, voters, gone)
     }
 
     fn step_of(
-        me: u64,
+        me: MemberId,
         membership: &Membership,
-        lag: &[(u64, u64)],
-        voters: &[u64],
-        gone: &[u64],
+        lag: &[(MemberId, u64)],
+        voters: &[MemberId],
+        gone: &[MemberId],
     ) -> Step {
         let lag = lag.iter().copied().collect();
         let present = Present {
@@ -162,31 +175,31 @@ mod tests {
         next(&present, &wanted)
     }
 
-    const LAG: &[(u64, u64)] = &[(1, 0), (2, 3), (3, 1)];
+    const LAG: &[(MemberId, u64)] = &[(M1, 0), (M2, 3), (M3, 1)];
 
     #[test]
     fn learner_is_promoted_when_caught_up() {
-        let three = membership(&[&[1, 2, 3]], &[]);
-        assert_eq!(step(&three, LAG, &[1, 2, 3], &[]), Step::Done);
-        assert_eq!(step(&three, LAG, &[1, 2, 3, 4], &[]), Step::Add(4));
-        let learns = membership(&[&[1, 2, 3]], &[4]);
-        assert_eq!(step(&learns, LAG, &[1, 2, 3, 4], &[]), Step::Wait);
-        assert_eq!(step(&learns, &[(4, NEAR_ENTRIES)], &[4], &[]), Step::Wait);
-        assert_eq!(step(&learns, &[(4, 5)], &[4], &[]), Step::Promote(4));
+        let three = membership(&[&[M1, M2, M3]], &[]);
+        assert_eq!(step(&three, LAG, &[M1, M2, M3], &[]), Step::Done);
+        assert_eq!(step(&three, LAG, &[M1, M2, M3, M4], &[]), Step::Add(M4));
+        let learns = membership(&[&[M1, M2, M3]], &[M4]);
+        assert_eq!(step(&learns, LAG, &[M1, M2, M3, M4], &[]), Step::Wait);
+        assert_eq!(step(&learns, &[(M4, NEAR_ENTRIES)], &[M4], &[]), Step::Wait);
+        assert_eq!(step(&learns, &[(M4, 5)], &[M4], &[]), Step::Promote(M4));
     }
 
     #[test]
     fn removals_follow_additions_with_leader_last() {
-        let four = membership(&[&[1, 2, 3]], &[4]);
-        assert_eq!(step(&four, LAG, &[1, 3, 4], &[2]), Step::Wait);
-        let four = membership(&[&[1, 2, 3, 4]], &[]);
-        assert_eq!(step(&four, LAG, &[1, 3, 4], &[2]), Step::Remove(2));
-        assert_eq!(step(&four, LAG, &[3, 4], &[1, 2]), Step::Remove(2));
-        let three = membership(&[&[1, 2, 3]], &[]);
-        assert_eq!(step(&three, LAG, &[2, 3], &[1]), Step::HandOver(3));
-        assert_eq!(step(&three, &[(2, 9000)], &[2, 3], &[1]), Step::Wait);
-        let learns = membership(&[&[1, 2, 3]], &[5]);
-        assert_eq!(step(&learns, LAG, &[1, 2, 3], &[5]), Step::Remove(5));
+        let four = membership(&[&[M1, M2, M3]], &[M4]);
+        assert_eq!(step(&four, LAG, &[M1, M3, M4], &[M2]), Step::Wait);
+        let four = membership(&[&[M1, M2, M3, M4]], &[]);
+        assert_eq!(step(&four, LAG, &[M1, M3, M4], &[M2]), Step::Remove(M2));
+        assert_eq!(step(&four, LAG, &[M3, M4], &[M1, M2]), Step::Remove(M2));
+        let three = membership(&[&[M1, M2, M3]], &[]);
+        assert_eq!(step(&three, LAG, &[M2, M3], &[M1]), Step::HandOver(M3));
+        assert_eq!(step(&three, &[(M2, 9000)], &[M2, M3], &[M1]), Step::Wait);
+        let learns = membership(&[&[M1, M2, M3]], &[M5]);
+        assert_eq!(step(&learns, LAG, &[M1, M2, M3], &[M5]), Step::Remove(M5));
     }
 
     #[test]
@@ -238,11 +251,11 @@ mod tests {
 
     #[test]
     fn unfinished_joint_change_is_completed_first() {
-        let joint = membership(&[&[1, 2, 3], &[1, 2, 3, 4]], &[]);
-        assert_eq!(step(&joint, LAG, &[1, 2, 3], &[4]), Step::Flatten);
+        let joint = membership(&[&[M1, M2, M3], &[M1, M2, M3, M4]], &[]);
+        assert_eq!(step(&joint, LAG, &[M1, M2, M3], &[M4]), Step::Flatten);
         let lag = BTreeMap::new();
         let present = Present {
-            me: 1,
+            me: M1,
             membership: &joint,
             committed: false,
             lag: &lag,
@@ -252,18 +265,21 @@ mod tests {
 
     #[test]
     fn removal_needs_replies_from_a_majority_of_the_remaining_voters() {
-        let three = membership(&[&[1, 2, 3]], &[]);
-        assert_eq!(step(&three, &[(2, 0)], &[1, 3], &[2]), Step::Wait);
-        assert_eq!(step(&three, &[(3, 9000)], &[1, 3], &[2]), Step::Remove(2));
+        let three = membership(&[&[M1, M2, M3]], &[]);
+        assert_eq!(step(&three, &[(M2, 0)], &[M1, M3], &[M2]), Step::Wait);
+        assert_eq!(
+            step(&three, &[(M3, 9000)], &[M1, M3], &[M2]),
+            Step::Remove(M2)
+        );
         // The dead voter goes first, because the group needs the other one until then.
-        assert_eq!(step(&three, &[(2, 0)], &[1], &[2, 3]), Step::Remove(3));
-        let two = membership(&[&[1, 2]], &[]);
-        assert_eq!(step(&two, &[], &[1], &[2]), Step::Remove(2));
+        assert_eq!(step(&three, &[(M2, 0)], &[M1], &[M2, M3]), Step::Remove(M3));
+        let two = membership(&[&[M1, M2]], &[]);
+        assert_eq!(step(&two, &[], &[M1], &[M2]), Step::Remove(M2));
     }
 
     #[test]
     fn last_voter_is_not_removed() {
-        let one = membership(&[&[1]], &[2]);
-        assert_eq!(step(&one, LAG, &[], &[1]), Step::Wait);
+        let one = membership(&[&[M1]], &[M2]);
+        assert_eq!(step(&one, LAG, &[], &[M1]), Step::Wait);
     }
 }

@@ -20,6 +20,7 @@
 //! ```
 
 use bytes::Bytes;
+use leveret_bytes::MemberId;
 use leveret_storage::Location;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
@@ -32,7 +33,7 @@ use super::codec::{
     put_stored_membership, put_vote, take_log_id, take_optional_log_id, take_stored_membership,
     take_vote,
 };
-use super::types::{Entry, LogId, MemberId, SnapshotMeta, Types, Vote};
+use super::types::{Entry, LogId, SnapshotMeta, Types, Vote};
 
 /// Kinds of frames on `raft` connections. Never renumber.
 pub mod kind {
@@ -98,7 +99,8 @@ pub(crate) fn decode_append<R: AsyncRuntime>(
 ) -> Result<(MemberId, u64, AppendEntriesRequest<Types<R>>), Malformed> {
     let what = "append";
     let mut reader = Reader::new(body);
-    let (target, stream) = (reader.u64(what)?, reader.u64(what)?);
+    let target = reader.member(what)?;
+    let stream = reader.u64(what)?;
     let vote = take_vote(&mut reader)?;
     let prev_log_id = take_optional_log_id(&mut reader)?;
     let leader_commit = take_optional_log_id(&mut reader)?;
@@ -194,14 +196,15 @@ pub fn decode_vote<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<(MemberId, VoteRequest<Types<R>>), Malformed> {
     let mut reader = Reader::new(body);
-    let target = reader.u64("vote")?;
+    let target = reader.member("vote")?;
     let vote = take_vote(&mut reader)?;
     let is_transfer = take_bool(&mut reader)?;
     let last_log_id = take_optional_log_id(&mut reader)?;
     reader.end("vote")?;
     let mut request = VoteRequest::new(vote, last_log_id);
     let term_before = vote.leader_id.term.saturating_sub(1);
-    request.leadership_transfer_from = is_transfer.then(|| Vote::new_committed(term_before, 0));
+    request.leadership_transfer_from =
+        is_transfer.then(|| Vote::new_committed(term_before, MemberId(0)));
     Ok((target, request))
 }
 
@@ -254,9 +257,9 @@ pub(crate) fn decode_transfer<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<(MemberId, TransferLeaderRequest<Types<R>>), Malformed> {
     let mut reader = Reader::new(body);
-    let target = reader.u64("transfer")?;
+    let target = reader.member("transfer")?;
     let from = take_vote(&mut reader)?;
-    let to = reader.u64("transfer")?;
+    let to = reader.member("transfer")?;
     let last = take_optional_log_id(&mut reader)?;
     reader.end("transfer")?;
     Ok((target, TransferLeaderRequest::new(from, to, last)))
@@ -322,7 +325,7 @@ pub(crate) fn encode_snapshot(target: MemberId, vote: &Vote, meta: &SnapshotMeta
 /// The input is malformed.
 pub(crate) fn decode_snapshot(body: &[u8]) -> Result<(MemberId, Vote, SnapshotMeta), Malformed> {
     let mut reader = Reader::new(body);
-    let target = reader.u64("snapshot")?;
+    let target = reader.member("snapshot")?;
     let vote = take_vote(&mut reader)?;
     let last_log_id: Option<LogId> = take_optional_log_id(&mut reader)?;
     let last_membership = take_stored_membership(&mut reader)?;
@@ -370,7 +373,10 @@ mod tests {
     }
 
     fn request() -> AppendEntriesRequest<TokioTypes> {
-        let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2])], [3]);
+        let membership = Membership::new_with_defaults(
+            vec![BTreeSet::from([MemberId(1), MemberId(2)])],
+            [MemberId(3)],
+        );
         let bodies = [
             Body::Blank,
             Body::Normal(Payload::copied(&[7; 5000])),
@@ -382,7 +388,7 @@ mod tests {
             location: Location::ZERO,
         });
         AppendEntriesRequest {
-            vote: Vote::new_committed(3, 1),
+            vote: Vote::new_committed(3, MemberId(1)),
             prev_log_id: Some(log_id(2, 9)),
             entries: entries.collect(),
             leader_commit: None,
@@ -392,14 +398,14 @@ mod tests {
     #[test]
     fn appends_round_trip_without_copying() {
         let request = request();
-        let parts = encode_append(5, 6, &request);
+        let parts = encode_append(MemberId(5), 6, &request);
         let Body::Normal(payload) = &request.entries[1].body else {
             unreachable!("the second one is data");
         };
         assert_eq!(parts[2].as_ptr(), payload.encoded().as_ptr());
         let body = joined(parts);
         let (target, stream, got) = decode_append::<Runtime>(&body).expect("a request");
-        assert_eq!((target, stream), (5, 6));
+        assert_eq!((target, stream), (MemberId(5), 6));
         assert_eq!(got.vote, request.vote);
         assert_eq!(got.prev_log_id, request.prev_log_id);
         assert_eq!(got.leader_commit, request.leader_commit);
@@ -417,7 +423,7 @@ mod tests {
 
     #[test]
     fn votes_transfers_and_replies_round_trip() {
-        let vote = Vote::new(4, 2);
+        let vote = Vote::new(4, MemberId(2));
         let results: [StreamAppendResult<TokioTypes>; 4] = [
             Ok(None),
             Ok(Some(log_id(1, 2))),
@@ -430,22 +436,22 @@ mod tests {
             assert!(decode_appended::<Runtime>(&bytes[..bytes.len() - 1]).is_err());
         }
         let mut asked = VoteRequest::<TokioTypes>::new(vote, Some(log_id(1, 2)));
-        asked.leadership_transfer_from = Some(Vote::new_committed(3, 0));
-        let bytes = encode_vote::<Runtime>(9, &asked);
-        assert_eq!(decode_vote::<Runtime>(&bytes), Ok((9, asked)));
+        asked.leadership_transfer_from = Some(Vote::new_committed(3, MemberId(0)));
+        let bytes = encode_vote::<Runtime>(MemberId(9), &asked);
+        assert_eq!(decode_vote::<Runtime>(&bytes), Ok((MemberId(9), asked)));
         let voted = VoteResponse::<TokioTypes>::new(vote, None, true);
         assert_eq!(
             decode_voted::<Runtime>(&encode_voted::<Runtime>(&voted)),
             Ok(voted)
         );
-        let lead = TransferLeaderRequest::<TokioTypes>::new(vote, 7, None);
-        let bytes = encode_transfer::<Runtime>(9, &lead);
-        assert_eq!(decode_transfer::<Runtime>(&bytes), Ok((9, lead)));
+        let lead = TransferLeaderRequest::<TokioTypes>::new(vote, MemberId(7), None);
+        let bytes = encode_transfer::<Runtime>(MemberId(9), &lead);
+        assert_eq!(decode_transfer::<Runtime>(&bytes), Ok((MemberId(9), lead)));
         let responses: [TransferLeaderResponse<TokioTypes>; 3] = [
             Ok(()),
             Err(TransferLeaderError::VoteChanged {
                 expected: vote,
-                actual: Vote::new_committed(5, 1),
+                actual: Vote::new_committed(5, MemberId(1)),
             }),
             Err(TransferLeaderError::LogNotFlushed {
                 expected: Some(log_id(1, 2)),
@@ -460,14 +466,15 @@ mod tests {
 
     #[test]
     fn snapshot_messages_round_trip() {
-        let vote = Vote::new_committed(4, 2);
-        let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2])], []);
+        let vote = Vote::new_committed(4, MemberId(2));
+        let membership =
+            Membership::new_with_defaults(vec![BTreeSet::from([MemberId(1), MemberId(2)])], []);
         let meta = SnapshotMeta {
             last_log_id: Some(log_id(3, 8)),
             last_membership: StoredMembership::new(Some(log_id(1, 1)), membership),
         };
-        let bytes = encode_snapshot(3, &vote, &meta);
-        assert_eq!(decode_snapshot(&bytes), Ok((3, vote, meta)));
+        let bytes = encode_snapshot(MemberId(3), &vote, &meta);
+        assert_eq!(decode_snapshot(&bytes), Ok((MemberId(3), vote, meta)));
         let have = Bytes::from_static(b"something");
         let bytes = joined(encode_part(4, have.clone()));
         assert_eq!(decode_part(&bytes), Ok((4, have)));

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
+use leveret_bytes::MemberId;
 use leveret_storage::{RecordKind, checkpoint};
 use openraft::rt::AsyncRuntime;
 
@@ -17,7 +18,7 @@ use super::group::RaftGroup;
 use super::log_index::LogIndex;
 use super::log_storage::RaftLog;
 use super::state_machine::{Committed, ReplicatedState};
-use super::types::{Body, MemberId, Membership, StoredMembership, log_id};
+use super::types::{Body, Membership, StoredMembership, log_id};
 use crate::{GroupId, LogStore, RecoveredGroup};
 
 impl LogStore {

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use leveret_bytes::MemberId;
 use leveret_host::sync::WaitMutex;
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::{Location, Wait};
@@ -30,7 +31,7 @@ use super::checkpoint::Head;
 use super::invariants;
 use super::log_storage::{Position, RaftLog};
 use super::snapshot::{Outgoing, Sending, SnapshotHandle, SnapshotSink, SnapshotSource, copy};
-use super::types::{Body, LogId, MemberId, Snapshot, SnapshotMeta, StoredMembership, Types};
+use super::types::{Body, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::LogStore;
 
 /// Maximum entries applied in one call.

@@ -17,6 +17,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
+use leveret_bytes::MemberId;
 use leveret_storage::Location;
 use openraft::type_config::AsyncRuntime;
 use openraft::{EntryPayload, LogId as RaftLogId, RaftTypeConfig};
@@ -25,10 +26,6 @@ use crate::GroupId;
 
 /// A Raft term.
 pub type Term = u64;
-
-/// A member of a group: `admission << 55 | generation << 32 | node id << 16 | log epoch`, see
-/// [`member_of`].
-pub type MemberId = u64;
 
 /// A leader or candidate, and its term. A term has at most one leader.
 pub type LeaderId = openraft::impls::leader_id_std::LeaderId<Term, MemberId>;
@@ -73,7 +70,7 @@ const TERM_BITS: u32 = 40;
 /// The sort key of candidates after the leader of `term` fails. It is a hash, to spread the groups'
 /// leaders over the nodes. Replication prefers the first members; see `network::quorum`.
 pub fn rank(group: GroupId, member: MemberId, term: Term) -> u64 {
-    let mut hash = u64::from(group) << 32 ^ term ^ member.rotate_left(17);
+    let mut hash = u64::from(group) << 32 ^ term ^ member.0.rotate_left(17);
     // splitmix64
     hash = hash.wrapping_add(0x9e37_79b9_7f4a_7c15);
     hash = (hash ^ hash >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -90,17 +87,17 @@ pub const fn member_id(node: u64, epoch: u16) -> MemberId {
 /// The member id of `node` (16 bits) for a group generation and log epoch. A group is recreated in
 /// the next generation when a majority has lost its log.
 pub const fn member_of(generation: u32, node: u64, epoch: u16) -> MemberId {
-    (generation as u64) << 32 | node << 16 | epoch as u64
+    MemberId((generation as u64) << 32 | node << 16 | epoch as u64)
 }
 
 /// The node id of a member.
 pub const fn node_of(member: MemberId) -> u64 {
-    member >> 16 & 0xffff
+    member.0 >> 16 & 0xffff
 }
 
 /// The generation of its group that a member belongs to.
 pub const fn generation_of(member: MemberId) -> u32 {
-    (member >> 32) as u32 & GENERATION_MAX
+    (member.0 >> 32) as u32 & GENERATION_MAX
 }
 
 /// The position of the admission in a member id: above the generation.
@@ -109,12 +106,12 @@ const ADMISSION_SHIFT: u32 = 55;
 /// `member` in its node's given admission to a placed group. A node that is added to a group again
 /// has deleted its earlier log, so it must be another member.
 pub const fn with_admission(member: MemberId, admission: u16) -> MemberId {
-    member | (admission as u64) << ADMISSION_SHIFT
+    MemberId(member.0 | (admission as u64) << ADMISSION_SHIFT)
 }
 
 /// A member's admission to a placed group, from 1; 0 in any other group.
 pub const fn admission_of(member: MemberId) -> u16 {
-    (member >> ADMISSION_SHIFT) as u16
+    (member.0 >> ADMISSION_SHIFT) as u16
 }
 
 /// A term that keeps rising across group generations, although the Raft term restarts in each.
@@ -129,7 +126,7 @@ pub const fn raft_term(lasting: u64) -> Term {
 
 /// The log epoch of a member.
 pub const fn epoch_of(member: MemberId) -> u16 {
-    member as u16
+    member.0 as u16
 }
 
 /// The log id of the entry `index` of `term`.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use leveret_bytes::MemberId;
 use leveret_storage::{ReadError, RecordKind};
 use openraft::rt::{AsyncRuntime, WatchReceiver};
 
@@ -16,7 +17,7 @@ use super::{Salvage, Standing};
 use crate::raft::group::RaftGroup;
 use crate::raft::log_storage::{READ_BYTES_MAX, RaftLog};
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{LogId, MemberId, Membership, generation_of, log_id, node_of};
+use crate::raft::types::{LogId, Membership, generation_of, log_id, node_of};
 use crate::timeouts::LEADER_LEASE;
 use crate::wire::hello::NodeId;
 use crate::{GroupId, is_placed};
@@ -243,7 +244,7 @@ pub enum Supplied {
     Applied(u64),
     /// This node has applied the entries, and the given voter has purged them. If this node leads,
     /// the voter should take over, because it sends a snapshot to a follower that needs them.
-    PurgedBy(u64),
+    PurgedBy(MemberId),
     /// This node has yet to apply the entries, and a peer has purged them or no other voter has
     /// received them. Only a restart, which cuts the log before them, lets the group continue here.
     NeedsRestart,

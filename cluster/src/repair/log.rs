@@ -120,7 +120,7 @@ impl PiecedLog {
             }
             (RecordKind::Purge, _) => self.purged = self.purged.max(Some(id)),
             (RecordKind::GroupCreated, Some(payload)) => {
-                let member = Reader::new(payload).u64("member");
+                let member = Reader::new(payload).member("member");
                 self.head.member = member.unwrap_or(self.head.member);
             }
             (RecordKind::GroupDropped, _) => {

@@ -21,13 +21,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
+use leveret_bytes::MemberId;
 use leveret_storage::Location;
 
 use super::lineage::{AppliedMembers, Position};
 use crate::GroupId;
 use crate::ids::{Boot, DiskId};
 use crate::raft::codec::{self, Malformed, Reader};
-use crate::raft::types::{LogId, MemberId, Membership, Vote};
+use crate::raft::types::{LogId, Membership, Vote};
 use crate::wire::hello::NodeId;
 
 const WHAT: &str = "repair message";
@@ -320,7 +321,7 @@ impl Offered {
             out.extend_from_slice(payload);
         }
         if let Some((member, membership)) = &self.members {
-            out.put_u64_le(*member);
+            out.put_u64_le(member.0);
             codec::put_membership(&mut out, membership);
         }
         out
@@ -352,7 +353,7 @@ impl Offered {
             }
             offered.entries.push((id, payload));
         }
-        if let Ok(member) = reader.u64(WHAT) {
+        if let Ok(member) = reader.member(WHAT) {
             offered.members = Some((member, codec::take_membership(reader)?));
         }
         Ok(offered)

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use leveret_bytes::MemberId;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
 use leveret_storage::offline::{self, Covered, Records, Survey};
@@ -522,7 +523,9 @@ impl Salvage {
             let is_behind = log.head.vote.map_or(0, |vote| vote.leader_id.term) < term;
             let head = Head {
                 purged: log.head.applied,
-                vote: is_behind.then(|| Vote::new(term, 0)).or(log.head.vote),
+                vote: is_behind
+                    .then(|| Vote::new(term, MemberId(0)))
+                    .or(log.head.vote),
                 ..log.head.clone()
             };
             let covers = covers(*group, from, head.applied.unwrap_or(log_id(0, 0)));

@@ -3,6 +3,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::MemberId;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Location, RecordHeader, RecordKind};
@@ -164,8 +165,10 @@ fn purge_beyond_the_log_shows_that_a_later_checkpoint_is_lost() {
 fn only_a_joint_membership_that_leaves_this_member_is_completed() {
     let appended = |configs: &[&[u64]]| {
         let mut log = log();
-        log.head.member = 1;
-        let configs = configs.iter().map(|ids| ids.iter().copied().collect());
+        log.head.member = MemberId(1);
+        let configs = configs
+            .iter()
+            .map(|ids| ids.iter().copied().map(MemberId).collect());
         log.complete_shrink(&Membership::new_with_defaults(configs.collect(), []));
         log.chain().expect("a whole log")
     };
@@ -345,8 +348,8 @@ fn damaged_progress_file_starts_a_recovery() {
 }
 
 fn report(nodes: u64, (term, leader): (u64, u64), last: u64) -> Report {
-    let voters: BTreeSet<u64> = (1..=nodes).map(|node| member_id(node, 0)).collect();
-    let members: BTreeMap<u64, ()> = voters.iter().map(|id| (*id, ())).collect();
+    let voters: BTreeSet<MemberId> = (1..=nodes).map(|node| member_id(node, 0)).collect();
+    let members: BTreeMap<MemberId, ()> = voters.iter().map(|id| (*id, ())).collect();
     let voted_for = member_id(leader, 0);
     Report {
         group: 256,
@@ -374,7 +377,7 @@ fn node_exits_for_an_uncommitted_entry_only_if_its_next_start_can_cut_it() {
 }
 
 /// The answer of `member`, whose log ends at `index` and names these sets of voters.
-fn answer(member: u64, index: u64, configs: &[&[u64]]) -> Offered {
+fn answer(member: MemberId, index: u64, configs: &[&[MemberId]]) -> Offered {
     let configs = configs.iter().map(|ids| ids.iter().copied().collect());
     let offered = Offered {
         members: Some((member, Membership::new_with_defaults(configs.collect(), []))),
@@ -391,7 +394,7 @@ fn discarded_log_of_a_voter_does_not_prevent_the_cut_of_an_uncommitted_entry() {
     log.head.member = own;
     replay_in(544, &mut log, 1, 2, None);
     let rebooted = || answer(member_id(2, 1), 0, &[]);
-    let lagging = |member, voters: &[u64]| answer(member, 1, &[voters]);
+    let lagging = |member, voters: &[MemberId]| answer(member, 1, &[voters]);
 
     let of_four = [rebooted(), lagging(three, &voters), lagging(four, &voters)];
     assert!(may_cut(&log, &of_four, true));

@@ -6,10 +6,11 @@ use std::future::Future;
 use std::sync::Arc;
 
 use futures_util::stream::{Stream, StreamExt};
+use leveret_bytes::MemberId;
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::{BoxFuture, Inbound};
 use leveret_cluster::raft::snapshot::SnapshotHandle;
-use leveret_cluster::raft::types::{CommittedLeaderId, MemberId, Membership, Types, Vote};
+use leveret_cluster::raft::types::{CommittedLeaderId, Membership, Types, Vote};
 use openraft::base::BoxStream;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};

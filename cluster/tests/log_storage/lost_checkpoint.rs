@@ -15,7 +15,7 @@ fn is_damaged_after(act: impl AsyncFnOnce(&LogStore, &mut Storage)) -> bool {
         .raise_data_version(DataFeature::LogContinuity.since())
         .unwrap();
     let mut log = storage(&store, IDLE, RecoveredGroup::default());
-    log.log().claim(1).unwrap();
+    log.log().claim(MemberId(1)).unwrap();
     drive(&store, &disk, act(&store, &mut log)).unwrap();
     store.journal().wait_durable(store.journal().end()).unwrap();
     drop((log, store));
@@ -50,7 +50,7 @@ fn lose_checkpoint(store: &LogStore) {
 fn vote_without_the_start_of_its_log_is_damage() {
     assert!(is_damaged_after(async |store, log| {
         checkpoint_all(store, 6);
-        log.save_vote(&Vote::new(2, 1)).await.unwrap();
+        log.save_vote(&Vote::new(2, MemberId(1))).await.unwrap();
         lose_checkpoint(store);
     }));
 }

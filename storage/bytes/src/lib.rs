@@ -8,9 +8,11 @@
 #![forbid(unsafe_code)]
 
 mod features;
+mod ids;
 mod text;
 
 pub use features::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
+pub use ids::MemberId;
 pub use text::{NotText, decode_text};
 
 /// The offset of a field that is truncated or has an impossible value.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use openraft::{Config, SnapshotPolicy};
 
 use crate::GroupId;
-use crate::raft::types::MemberId;
 use crate::timeouts::FailureTimeout;
 
 /// The heartbeat interval and election timeouts.

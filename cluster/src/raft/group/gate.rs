@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::stream::{self, BoxStream, StreamExt};
+use leveret_bytes::MemberId;
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::rt::AsyncRuntime;
@@ -15,7 +16,7 @@ use super::{Appended, Asked, RaftGroup};
 use crate::GroupId;
 use crate::raft::invariants;
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{LeaderId, LogId, MemberId, Types, Vote};
+use crate::raft::types::{LeaderId, LogId, Types, Vote};
 use crate::repair::Standing;
 
 /// The restrictions of one member. A group without a [`Standing`] has none.
@@ -151,7 +152,10 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
             }
             // No member has the id 0, so this vote is for nobody.
             let nobody = Vote {
-                leader_id: LeaderId { term, voted_for: 0 },
+                leader_id: LeaderId {
+                    term,
+                    voted_for: MemberId(0),
+                },
                 committed: false,
             };
             let request = VoteRequest::new(nobody, self.log.with_index(|log| log.last()));

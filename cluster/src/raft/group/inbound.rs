@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::stream::{BoxStream, StreamExt};
+use leveret_bytes::MemberId;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
@@ -14,7 +15,7 @@ use openraft::storage::Snapshot;
 use crate::GroupId;
 use crate::raft::snapshot::{Received, SnapshotHandle, SnapshotSink};
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{MemberId, SnapshotMeta, Types, Vote};
+use crate::raft::types::{SnapshotMeta, Types, Vote};
 
 use super::gate::refused;
 use super::{BoxFuture, LeaseOffer, RaftGroup, elections};

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{ClientWriteResponse, Precondition};
@@ -14,7 +15,7 @@ use openraft::rt::{AsyncRuntime, WatchReceiver};
 
 use crate::raft::reconcile::{self, Present, Step, Wanted};
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{Body, LogId, MemberId, Membership, Types};
+use crate::raft::types::{Body, LogId, Membership, Types};
 
 use super::{GroupError, RaftGroup, stopped};
 

@@ -40,6 +40,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use openraft::errors::{Fatal, RaftError};
 use openraft::network::NetSnapshot;
 use openraft::rt::{AsyncRuntime, Watch, WatchReceiver};
@@ -50,7 +51,7 @@ use crate::raft::log_storage::{LogStorage, RaftLog};
 use crate::raft::reconcile::NEAR_ENTRIES;
 use crate::raft::snapshot::SnapshotHandle;
 use crate::raft::state_machine::{CheckpointState, Covered, ReplicatedState, StateMachine};
-use crate::raft::types::{LogId, MemberId, Membership, Types, Vote, node_of};
+use crate::raft::types::{LogId, Membership, Types, Vote, node_of};
 use crate::{GroupId, LogStore, RecoveredGroup, is_durable};
 
 pub use config::{GroupConfig, Timing};

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, Stream, StreamExt};
+use leveret_bytes::MemberId;
 use litemap::LiteMap;
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -29,7 +30,7 @@ use parking_lot::Mutex;
 use super::{BoxFuture, GroupError, RaftGroup};
 use crate::raft::snapshot::{SnapshotChunks, SnapshotHandle, SnapshotSource};
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{MemberId, Snapshot, Types, Vote};
+use crate::raft::types::{Snapshot, Types, Vote};
 
 /// Interval at which a replication task checks whether its member was paused or resumed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

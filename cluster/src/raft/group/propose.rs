@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::poll_fn;
+use leveret_bytes::MemberId;
 use leveret_storage::{Histogram, HistogramCell};
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
@@ -14,7 +15,7 @@ use openraft::rt::AsyncRuntime;
 use parking_lot::Mutex;
 
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{Answer, LogId, MemberId, Payload, Term, Types};
+use crate::raft::types::{Answer, LogId, Payload, Term, Types};
 
 use super::{BoxFuture, RaftGroup};
 

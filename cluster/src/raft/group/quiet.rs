@@ -15,6 +15,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use litemap::LiteMap;
 use openraft::rt::{AsyncRuntime, Instant, WatchReceiver};
 use parking_lot::Mutex;
@@ -22,7 +23,7 @@ use tokio::sync::Notify;
 
 use super::{BoxFuture, RaftGroup, Role};
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{LogId, MemberId, Term, Vote};
+use crate::raft::types::{LogId, Term, Vote};
 
 /// The beats without a new entry after which a leader makes offers.
 const IDLE_BEATS: u32 = 5;

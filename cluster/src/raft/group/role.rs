@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use openraft::ServerState;
 use openraft::raft::{TransferLeaderRequest, VoteProgress};
 use openraft::rt::{AsyncRuntime, Select2, Watch, WatchReceiver, WatchSender};
 
 use crate::peers::PeerState;
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{LogId, MemberId, Term, Types, Vote, node_of, rank};
+use crate::raft::types::{LogId, Term, Types, Vote, node_of, rank};
 
 use super::{GroupError, RaftGroup, stopped};
 

@@ -25,6 +25,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use leveret_bytes::MemberId;
 use leveret_storage::{Journal, Location, NewRecord, RecordKind, Wait};
 use parking_lot::Mutex;
 
@@ -34,7 +35,7 @@ use super::fetched::{self, Fetched};
 use super::flush::FlushQueue;
 use super::invariants::{self, Checked};
 use super::log_index::LogIndex;
-use super::types::{Body, Entry, LogId, MemberId, Vote, epoch_of, node_of};
+use super::types::{Body, Entry, LogId, Vote, epoch_of, node_of};
 use crate::GroupId;
 
 pub use adapter::LogStorage;

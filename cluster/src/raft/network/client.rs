@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, unfold};
 use futures_util::{Stream, StreamExt};
+use leveret_bytes::MemberId;
 
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -26,7 +27,7 @@ use crate::raft::codec::{Malformed, Reader, take_vote};
 use crate::raft::rpc::{self, kind};
 use crate::raft::runtime::NodeRuntime;
 use crate::raft::snapshot::{CHUNK_BYTES_MAX, SnapshotChunks, SnapshotHandle};
-use crate::raft::types::{MemberId, Snapshot, Vote, node_of};
+use crate::raft::types::{Snapshot, Vote, node_of};
 use crate::timeouts::{HEARTBEAT_TIMEOUT, VOTE_TIMEOUT};
 use crate::wire::hello::Purpose;
 use crate::wire::sender::Lane;
@@ -516,7 +517,10 @@ mod tests {
         let mut client = network
             .group(0, member_id(1, 0))
             .client(member_id(2, 0), false);
-        let (vote, option) = (Vote::new_committed(3, 1), RPCOption::new(Duration::ZERO));
+        let (vote, option) = (
+            Vote::new_committed(3, MemberId(1)),
+            RPCOption::new(Duration::ZERO),
+        );
         for _ in 0..2 {
             let asked = Arc::clone(&asked);
             let closed = async move {
@@ -554,7 +558,10 @@ mod tests {
         let mut client = network
             .group(0, member_id(1, 0))
             .client(member_id(2, 0), false);
-        let (vote, option) = (Vote::new_committed(3, 1), RPCOption::new(Duration::ZERO));
+        let (vote, option) = (
+            Vote::new_committed(3, MemberId(1)),
+            RPCOption::new(Duration::ZERO),
+        );
         let sent = client.full_snapshot(vote, snapshot(), pending(), option);
         assert!(sent.await.is_err());
         assert!(is_there(), "it was not waited for");
@@ -577,7 +584,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let link = nodes[0].link(2, Purpose::Raft).expect("a connection");
-        let vote = VoteRequest::<C>::new(Vote::new(3, 1), None);
+        let vote = VoteRequest::<C>::new(Vote::new(3, MemberId(1)), None);
         let vote = rpc::encode_vote(member_id(2, 0), &vote);
         for _ in 0..ANSWERING_MAX {
             let asked = link.begin(Lane::Urgent, kind::PRE_VOTE, 256, vote.clone());
@@ -621,7 +628,10 @@ mod tests {
             let mut client = network
                 .group(group, member_id(1, 0))
                 .client(member_id(2, 0), false);
-            let (vote, option) = (Vote::new_committed(3, 1), RPCOption::new(Duration::ZERO));
+            let (vote, option) = (
+                Vote::new_committed(3, MemberId(1)),
+                RPCOption::new(Duration::ZERO),
+            );
             client
                 .full_snapshot(vote, snapshot(), pending(), option)
                 .await

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use leveret_bytes::MemberId;
 use openraft_rt_tokio::TokioInstant;
 
 use super::{GroupNetwork, Network};
@@ -15,7 +16,7 @@ use crate::raft::codec::{Malformed, Reader, put_log_id, put_vote, take_log_id, t
 use crate::raft::group::{LeaseOffer, RaftGroup};
 use crate::raft::runtime::NodeRuntime;
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{MemberId, node_of};
+use crate::raft::types::node_of;
 
 /// A group, with its state machine's type erased.
 pub(super) trait Leased: Send + Sync {
@@ -105,7 +106,7 @@ pub(super) fn answer(
     let mut reply = Vec::new();
     while !body.is_empty() && reply.len() < crate::GROUPS_END as usize {
         let mut input = Reader::new(body);
-        let (group, target) = (input.u16("group")?, input.u64("target")?);
+        let (group, target) = (input.u16("group")?, input.member("target")?);
         let (vote, last) = (take_vote(&mut input)?, take_log_id(&mut input)?);
         reply.push(u8::from(accepts(group, target, LeaseOffer { vote, last })));
         body = input.rest();
@@ -121,11 +122,11 @@ mod tests {
 
     #[test]
     fn offers_are_answered_in_order_and_malformed_requests_are_refused() {
-        let (vote, last) = (Vote::new_committed(3, 7), log_id(3, 40));
+        let (vote, last) = (Vote::new_committed(3, MemberId(7)), log_id(3, 40));
         let (offer, mut body) = (LeaseOffer { vote, last }, Vec::new());
-        put_offer(&mut body, 256, 8, offer);
-        put_offer(&mut body, 512, 9, offer);
-        let accepts = |group, target, got| (group, target, got) == (512, 9, offer);
+        put_offer(&mut body, 256, MemberId(8), offer);
+        put_offer(&mut body, 512, MemberId(9), offer);
+        let accepts = |group, target, got| (group, target, got) == (512, MemberId(9), offer);
         assert_eq!(answer(&body, accepts).unwrap(), [0, 1]);
         assert!(answer(&body[..body.len() - 1], accepts).is_err());
         assert!(answer(&body.repeat(crate::GROUPS_END as usize), accepts).is_err());

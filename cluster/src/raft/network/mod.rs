@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use leveret_host::spawn_blocking;
 use litemap::LiteMap;
 use openraft::errors::RPCError;
@@ -42,7 +43,7 @@ use crate::raft::driver::Driver;
 use crate::raft::group::{RaftGroup, Role};
 use crate::raft::runtime::NodeRuntime;
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{MemberId, TokioTypes};
+use crate::raft::types::TokioTypes;
 
 pub use client::Client;
 pub use leases::LeaseOffers;

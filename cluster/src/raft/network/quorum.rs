@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use litemap::LiteMap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -33,7 +34,7 @@ use tokio::time::Instant;
 use crate::GroupId;
 use crate::ids::StreamId;
 use crate::raft::log_storage::Keeper;
-use crate::raft::types::{LogId, MemberId, Term, rank};
+use crate::raft::types::{LogId, Term, rank};
 
 /// The batching interval for a spare member.
 pub(super) const GATHER: Duration = Duration::from_millis(10);

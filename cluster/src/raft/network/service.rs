@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::unfold;
+use leveret_bytes::MemberId;
 
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::{Mutex, RwLock};
@@ -24,7 +25,7 @@ use crate::raft::group;
 use crate::raft::rpc::{self, kind};
 use crate::raft::runtime::NodeRuntime;
 use crate::raft::snapshot::SnapshotSink;
-use crate::raft::types::{MemberId, SnapshotMeta, Vote};
+use crate::raft::types::{SnapshotMeta, Vote};
 use crate::timeouts::VOTE_TIMEOUT;
 use crate::wire::frame::{Frame, Header};
 use crate::wire::hello::Purpose;

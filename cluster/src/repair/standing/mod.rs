@@ -20,6 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_bytes::MemberId;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, Location};
 use litemap::LiteMap;
@@ -34,7 +35,7 @@ use crate::ids::{Boot, DiskId};
 use crate::raft::codec::Malformed;
 use crate::raft::group::RaftGroup;
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{LeaderId, LogId, MemberId, Membership, Vote, generation_of, node_of};
+use crate::raft::types::{LeaderId, LogId, Membership, Vote, generation_of, node_of};
 use crate::wire::hello::NodeId;
 use crate::{GroupId, METADATA_GROUP};
 
@@ -147,7 +148,7 @@ impl Report {
         let (vote, last) = raft.log().with_index(|log| (log.vote(), log.last()));
         let leader_id = LeaderId {
             term: 0,
-            voted_for: 0,
+            voted_for: MemberId(0),
         };
         Report {
             group: raft.group(),

@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::is_durable;
 use leveret_cluster::raft::types::generation_of;
 use tracing::Event;
@@ -97,7 +98,7 @@ pub(crate) fn note_destroyed_vote(node: NodeId, group: u64, term: u64) {
 #[derive(Debug, Default)]
 struct Report {
     group: u64,
-    member: u64,
+    member: MemberId,
     term: u64,
     index: Option<u64>,
     checksum: u64,
@@ -120,7 +121,7 @@ impl Visit for Report {
     fn record_u64(&mut self, field: &Field, value: u64) {
         match field.name() {
             "group" => self.group = value,
-            "member" => self.member = value,
+            "member" => self.member = MemberId(value),
             "term" => self.term = value,
             "index" => self.index = Some(value),
             "checksum" => self.checksum = value,
@@ -186,7 +187,7 @@ impl Facts {
             ),
             (None, _) => (
                 Subject::LeaderOfTerm(term),
-                report.member,
+                report.member.0,
                 Check::LeaderOfTerm,
             ),
         };
@@ -225,7 +226,7 @@ impl Facts {
         if !is_read && is_durable(report.group as u32) {
             let vote = Fact {
                 term: report.term,
-                value: report.member,
+                value: report.member.0,
                 witnesses: [node].into(),
                 damaged: BTreeSet::new(),
             };

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, epoch_of, generation_of, node_of, raft_term};
+use leveret_cluster::raft::types::{epoch_of, generation_of, node_of, raft_term};
 use leveret_stats::{GroupCondition, GroupReport, Place};
 use leveret_storage::Histogram;
 use leveret_topology::{PlacedGroup, ReplicaState};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use leveret_amqp_codec::FieldTable;
+use leveret_bytes::MemberId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -488,7 +489,7 @@ pub struct FormGroup {
     /// was already recreated.
     pub generation: u32,
     /// The member ids of the initial voters.
-    pub members: Vec<u64>,
+    pub members: Vec<MemberId>,
 }
 
 /// See [`Command::NodeDown`].

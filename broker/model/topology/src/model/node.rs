@@ -1,5 +1,6 @@
 //! A node of a cluster.
 
+use leveret_bytes::MemberId;
 use serde::{Deserialize, Serialize};
 
 use super::Name;
@@ -58,7 +59,7 @@ pub struct Formed {
     /// The number of times that the group was recreated.
     pub generation: u32,
     /// The initial voters of this generation. Later membership changes do not update the list.
-    pub members: Vec<u64>,
+    pub members: Vec<MemberId>,
     /// The index of the command that last recreated the group.
     #[serde(default)]
     pub index: u64,

@@ -329,6 +329,8 @@ impl Topology {
 mod tests {
     use std::collections::BTreeMap;
 
+    use leveret_bytes::MemberId;
+
     use crate::command::{
         AdmitNode, ChangeNode, Command, DeclareQueue, NodeDown, NodeUp, OtherVoters, SetMaintenance,
     };
@@ -602,7 +604,7 @@ mod tests {
             Command::FormGroup(crate::command::FormGroup {
                 group: 512,
                 generation,
-                members: members.to_vec(),
+                members: members.iter().copied().map(MemberId).collect(),
             })
         };
         let mut changed =
@@ -615,7 +617,10 @@ mod tests {
         let restored = Topology::restore(&topology.snapshot()).unwrap();
         for topology in [&topology, &restored] {
             let formed = topology.formed(512).expect("formed");
-            assert_eq!((formed.generation, &formed.members[..]), (2, &[3][..]));
+            assert_eq!(
+                (formed.generation, &formed.members[..]),
+                (2, &[MemberId(3)][..])
+            );
             assert!(topology.formed(513).is_none());
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::MemberId;
 use serde::{Deserialize, Serialize};
 
 use super::{ADMISSIONS_MAX, PlacedGroup, PlacedReplica, ReplicaState};
@@ -203,7 +204,8 @@ impl Topology {
         let form = FormGroup {
             group,
             generation: self.formed(group).map_or(0, |f| f.generation) + 1,
-            members: nodes,
+            // Every release has stored node ids here. A placed group reads only its replicas.
+            members: nodes.into_iter().map(MemberId).collect(),
         };
         self.apply_form_group(index, &form).map(drop)
     }

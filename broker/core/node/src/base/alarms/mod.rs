@@ -245,8 +245,8 @@ impl Alarms {
 
 /// Whether `writers` include a majority of each set of voters. There are two sets during a
 /// membership change.
-pub(crate) fn is_majority(voter_sets: &[BTreeSet<u64>], writers: &BTreeSet<u64>) -> bool {
-    let has = |voters: &BTreeSet<u64>| voters.intersection(writers).count() * 2 > voters.len();
+pub(crate) fn is_majority<Id: Ord>(voter_sets: &[BTreeSet<Id>], writers: &BTreeSet<Id>) -> bool {
+    let has = |voters: &BTreeSet<Id>| voters.intersection(writers).count() * 2 > voters.len();
     !voter_sets.is_empty() && voter_sets.iter().all(has)
 }
 

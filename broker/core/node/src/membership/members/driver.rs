@@ -9,11 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::MemberId;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::reconcile::Step;
-use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::raft::types::node_of;
 use leveret_cluster::ticks::next_beat;
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_cluster::{METADATA_GROUP, is_placed};

@@ -1,7 +1,8 @@
 //! Pure functions that derive the membership plan from the metadata: which change is in progress,
 //! which members each group should have, and when the change is complete.
 
-use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
+use leveret_bytes::MemberId;
+use leveret_cluster::raft::types::{Membership as Members, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 
@@ -124,7 +125,7 @@ mod tests {
     fn of(topology: &Topology, present: &[u64]) -> (Vec<u64>, Vec<u64>) {
         let members = present.iter().map(|n| member_id(*n, 0));
         let wanted = target_members(topology, MIRRORED_TRANSIENT, members);
-        let nodes = |members: BTreeSet<u64>| members.into_iter().map(node_of).collect();
+        let nodes = |members: BTreeSet<MemberId>| members.into_iter().map(node_of).collect();
         (nodes(wanted.voters), nodes(wanted.gone))
     }
 
@@ -192,9 +193,9 @@ mod tests {
     fn node_with_lost_log_rejoins_transient_groups_under_new_member_id() {
         let mut commands = vec![up(1, 0), up(2, 0), up(3, 1)];
         let present = [1, 2, 3].map(|node| member_id(node, 0));
-        let of = |commands: &[Command], group: GroupId, present: &[u64]| {
+        let of = |commands: &[Command], group: GroupId, present: &[MemberId]| {
             let wanted = target_members(&topology(commands), group, present.iter().copied());
-            let list = |members: BTreeSet<u64>| members.into_iter().collect::<Vec<_>>();
+            let list = |members: BTreeSet<MemberId>| members.into_iter().collect::<Vec<_>>();
             (list(wanted.voters), list(wanted.gone))
         };
         let [one, two, three] = present;
@@ -209,7 +210,7 @@ mod tests {
         commands.push(Command::FormGroup(FormGroup {
             group: MIRRORED_TRANSIENT,
             generation: 1,
-            members: vec![1],
+            members: vec![MemberId(1)],
         }));
         let next = [(1, 0), (2, 0), (3, 1)].map(|(node, epoch)| member_of(1, node, epoch));
         let wanted = of(&commands, MIRRORED_TRANSIENT, &next);

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::reconcile::Wanted;
-use leveret_cluster::raft::types::{MemberId, admission_of, member_of, node_of, with_admission};
+use leveret_cluster::raft::types::{admission_of, member_of, node_of, with_admission};
 use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{
     Command, FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState,

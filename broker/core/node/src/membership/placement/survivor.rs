@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_bytes::MemberId;
+use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 

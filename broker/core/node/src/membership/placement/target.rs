@@ -1,5 +1,6 @@
 //! Derives from the metadata which members a group is to have. It is pure.
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, is_placed};
@@ -12,7 +13,7 @@ use crate::replicas::groups::member_ids::{current_change, member};
 pub(crate) fn target_members(
     topology: &Topology,
     group: GroupId,
-    present: impl Iterator<Item = u64>,
+    present: impl Iterator<Item = MemberId>,
 ) -> Wanted {
     if is_placed(group) {
         let placed = topology.placed_group(group);
@@ -25,7 +26,7 @@ pub(crate) fn target_members(
         NodeState::Joining => Some(node.id) == current,
         NodeState::Leaving => false,
     };
-    let goes = |id: &u64| {
+    let goes = |id: &MemberId| {
         let node = node_of(*id);
         // A node that lost its log returns under a higher member id, and the old id is removed.
         let known = topology.node(node);

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::reconcile::Wanted;
-use leveret_cluster::raft::types::{MemberId, Membership, node_of};
+use leveret_cluster::raft::types::{Membership, node_of};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 
 use super::target_members;
@@ -82,7 +83,7 @@ mod tests {
         let voters = voters.iter().map(|node| member_id(*node, 0)).collect();
         let all = (1..=7).map(|node| member_id(node, 0));
         let target = metadata_target(&topology, &Membership::new_with_defaults(vec![voters], all));
-        let nodes = |members: BTreeSet<u64>| members.into_iter().map(node_of).collect();
+        let nodes = |members: BTreeSet<MemberId>| members.into_iter().map(node_of).collect();
         (nodes(target.wanted.voters), nodes(target.demote))
     }
 

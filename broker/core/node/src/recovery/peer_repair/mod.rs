@@ -17,9 +17,9 @@ mod voters;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::codec::Malformed;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::MemberId;
 use leveret_cluster::repair::{Hold, Salvage, Salvaged, Standing};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use parking_lot::Mutex;

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, admission_of, node_of};
+use leveret_cluster::raft::types::{admission_of, node_of};
 use leveret_cluster::repair::message::Report;
 use leveret_cluster::repair::table::{Action, Finding, Logged, Reports, Voters, decide};
 use leveret_cluster::repair::{Hold, Standing};

@@ -15,9 +15,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::raft::types::node_of;
 use leveret_cluster::ticks::{next_tick, on_beat};
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, is_durable};
 use leveret_host::Age;

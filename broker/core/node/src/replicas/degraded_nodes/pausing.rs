@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::MemberId;
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::raft::types::node_of;
 use leveret_host::Age;
 use litemap::LiteMap;
 use parking_lot::Mutex;

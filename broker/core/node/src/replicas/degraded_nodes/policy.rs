@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::MemberId;
+
 pub(crate) use crate::base::alarms::is_majority;
 
 /// A paused replica is refreshed only if that frees at least this many bytes.
@@ -22,10 +24,10 @@ const REFRESH_BYTES_MAX: u64 = 64 << 20;
 ///
 /// `alarmed` does not contain the leader, and lists the member that lags most first.
 pub fn members_to_pause(
-    voter_sets: &[BTreeSet<u64>],
-    available: &BTreeSet<u64>,
-    alarmed: &[u64],
-) -> BTreeSet<u64> {
+    voter_sets: &[BTreeSet<MemberId>],
+    available: &BTreeSet<MemberId>,
+    alarmed: &[MemberId],
+) -> BTreeSet<MemberId> {
     let mut paused = BTreeSet::new();
     for member in alarmed {
         paused.insert(*member);
@@ -71,7 +73,7 @@ pub enum Cause {
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
     /// The voter's member id.
-    pub member: u64,
+    pub member: MemberId,
     /// The node accepts leaderships: it is not drained, starting, stopping or slow.
     pub is_willing: bool,
     /// The groups that the node leads: those of the same durability class, and all.
@@ -80,7 +82,10 @@ pub struct Candidate {
 
 /// Chooses a group's next leader: the willing candidate that leads the fewest groups. Only an alarm
 /// justifies a transfer to an unwilling one.
-pub fn successor(cause: Cause, candidates: impl IntoIterator<Item = Candidate>) -> Option<u64> {
+pub fn successor(
+    cause: Cause,
+    candidates: impl IntoIterator<Item = Candidate>,
+) -> Option<MemberId> {
     let eligible = |c: &Candidate| c.is_willing || cause == Cause::Alarm;
     let candidates = candidates.into_iter().filter(eligible);
     let best = candidates.min_by_key(|c| (!c.is_willing, c.leads, c.member));
@@ -92,9 +97,11 @@ mod tests {
     use super::*;
 
     fn pause(voter_sets: &[&[u64]], available: &[u64], alarmed: &[u64]) -> Vec<u64> {
-        let set = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied());
+        let set = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied().map(MemberId));
         let sets: Vec<_> = voter_sets.iter().map(|voters| set(voters)).collect();
-        Vec::from_iter(members_to_pause(&sets, &set(available), alarmed))
+        let alarmed = Vec::from_iter(alarmed.iter().copied().map(MemberId));
+        let paused = members_to_pause(&sets, &set(available), &alarmed);
+        Vec::from_iter(paused.iter().map(|member| member.0))
     }
 
     #[test]
@@ -138,7 +145,7 @@ mod tests {
     #[test]
     fn successor_is_willing_and_leads_least() {
         let candidate = |member, is_willing, leads| Candidate {
-            member,
+            member: MemberId(member),
             is_willing,
             leads,
         };
@@ -148,9 +155,9 @@ mod tests {
             candidate(2, true, (3, 5)),
             candidate(3, true, (2, 6)),
         ];
-        assert_eq!(successor(Cause::Alarm, all), Some(3));
-        assert_eq!(successor(Cause::Slow, all), Some(3));
-        assert_eq!(successor(Cause::Alarm, [unwilling]), Some(1));
+        assert_eq!(successor(Cause::Alarm, all), Some(MemberId(3)));
+        assert_eq!(successor(Cause::Slow, all), Some(MemberId(3)));
+        assert_eq!(successor(Cause::Alarm, [unwilling]), Some(MemberId(1)));
         assert_eq!(successor(Cause::Slow, [unwilling]), None);
     }
 }

@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::MemberId;
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::Role;
-use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::raft::types::node_of;
 use leveret_host::Age;
 use litemap::LiteMap;
 use parking_lot::Mutex;
@@ -134,12 +135,12 @@ mod tests {
     #[test]
     fn lag_report_expires() {
         let lagging = Recent::<Member>::default();
-        lagging.record((256, 1));
-        assert!(lagging.has((256, 1)) && !lagging.has((257, 1)));
+        lagging.record((256, MemberId(1)));
+        assert!(lagging.has((256, MemberId(1))) && !lagging.has((257, MemberId(1))));
         let long_ago = Instant::now().checked_sub(REPORT_TTL).expect("a clock");
-        lagging.0.lock().insert((256, 1), long_ago);
-        assert!(!lagging.has((256, 1)));
-        lagging.record((256, 2));
+        lagging.0.lock().insert((256, MemberId(1)), long_ago);
+        assert!(!lagging.has((256, MemberId(1))));
+        lagging.record((256, MemberId(2)));
         assert_eq!(lagging.0.lock().len(), 1);
     }
 }

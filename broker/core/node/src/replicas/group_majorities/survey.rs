@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
+use leveret_cluster::raft::types::{generation_of, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_topology::{NodeInfo, NodeState, ReplicaState, Topology};

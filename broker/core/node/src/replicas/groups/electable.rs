@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::MemberId;
 use leveret_cluster::GroupId;
-use leveret_cluster::raft::types::{LogId, MemberId, Membership, node_of};
+use leveret_cluster::raft::types::{LogId, Membership, node_of};
 use leveret_topology::Topology;
 
 use super::log_reports::is_gone;
@@ -80,7 +81,7 @@ mod tests {
         let logs = logs.iter().map(|(node, index, configs)| {
             let voters = |nodes: &&[u64]| nodes.iter().map(|id| member_of(0, *id, 0)).collect();
             let members = Membership::new_with_defaults(configs.iter().map(voters).collect(), []);
-            let last = LogId::new(LeaderId::new(1, 1).to_committed(), *index);
+            let last = LogId::new(LeaderId::new(1, MemberId(1)).to_committed(), *index);
             (*node, (Some(last), members))
         });
         can_elect(&topology, MIRRORED_TRANSIENT, &logs.collect())

@@ -1,11 +1,10 @@
 //! Pure functions that say which Raft member a node is in a group, and whether it may lead.
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::group::RaftGroup;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::state_machine::ReplicatedState;
-use leveret_cluster::raft::types::{
-    MemberId, generation_of, lasting_term, member_of, with_admission,
-};
+use leveret_cluster::raft::types::{generation_of, lasting_term, member_of, with_admission};
 use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 use openraft::rt::AsyncRuntime;

@@ -24,9 +24,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, member_id, member_of, node_of};
+use leveret_cluster::raft::types::{member_id, member_of, node_of};
 use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::{
     GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable, is_placed,

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::group::GroupError;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::MemberId;
 use leveret_host::Age;
 use leveret_replication::leader::{DeadLetterPause, Handover};
 

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use leveret_bytes::MemberId;
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::raft::types::node_of;
 use leveret_replication::leader::ReplicatedGroup;
 use parking_lot::Mutex;
 

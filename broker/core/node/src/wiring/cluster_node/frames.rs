@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, MemberId};
 use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
 use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::{GroupId, METADATA_GROUP};
@@ -129,7 +129,7 @@ pub(super) fn dispatch(
         }
         kind::IS_LAGGING => parts
             .majorities
-            .record_lagging(group, input.u64().or(Err(SHORT))?),
+            .record_lagging(group, MemberId(input.u64().or(Err(SHORT))?)),
         kind::LATENCY => {
             let received = parts.degraded.latencies.receive(from, &frame.body);
             received.ok_or(SHORT)?;

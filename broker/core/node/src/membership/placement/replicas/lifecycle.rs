@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::RecoveredGroup;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, generation_of};
+use leveret_cluster::raft::types::generation_of;
 use leveret_raft_engine::start_group;
 
 use crate::membership::placement::{LifecycleError, Replicas};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, admission_of, generation_of, with_admission};
+use leveret_cluster::raft::types::{admission_of, generation_of, with_admission};
 use leveret_cluster::{GroupId, Recovered, RecoveredGroup};
 
 use crate::membership::placement::steps::{ReplicaStep, Running, replica_step};

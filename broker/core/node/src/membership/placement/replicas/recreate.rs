@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::MemberId;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
+use leveret_cluster::raft::types::{generation_of, node_of};
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
 use leveret_topology::{FormGroup, NodeState, Topology};
