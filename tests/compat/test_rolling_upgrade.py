@@ -314,6 +314,69 @@ def test_api_shows_the_release_of_each_node(old, new, tmp_path, closing):
     assert [node["applications"][0]["version"] for node in nodes] == [own, own, PREVIOUS.name]
 
 
+def listings(cluster, at):
+    """What the CLI and the API of one node list, without the figures that change by themselves."""
+    node, api = cluster.nodes[at], cluster.apis[at]
+
+    def pick(path, *fields):
+        return sorted(([row[field] for field in fields] for row in api.get(path).json), key=str)
+
+    def table(*words):
+        return sorted(rows(node, *words), key=str)
+
+    return {
+        "list_connections": table("list_connections", "pid", "name", "protocol", "client_properties"),
+        "list_channels": table("list_channels", "name", "messages_unacknowledged"),
+        "list_consumers": table("list_consumers"),
+        "list_queues": table("list_queues", "name", "messages_ready", "messages_unacknowledged", "message_bytes", "exclusive_consumer_tag"),
+        "list_users on the others": [table("--node", name_of(other), "list_users") for other in cluster.nodes],
+        "connections": pick("/connections", "name", "node", "protocol", "client_properties"),
+        "channels": pick("/channels", "name", "node", "messages_unacknowledged"),
+        "consumers": pick("/consumers", "consumer_tag", "arguments"),
+        "queues": pick("/queues", "name", "messages_ready", "messages_unacknowledged", "consumers"),
+        "page": [[row["name"], row["messages"]] for row in api.get("/queues?page=1&page_size=100").json["items"]],
+        "nodes": pick("/nodes", "name", "running", "os_pid", "enabled_plugins"),
+    }
+
+
+def check_listings(cluster):
+    """Each node lists the same clients and queues, and closes the connections of all nodes."""
+    for at, node in enumerate(cluster.nodes):
+        connections = [cluster.managed(other).connect() for other in range(3)]
+        for number, connection in enumerate(connections):
+            channel, queue = connection.channel(), f"q{number}"
+            channel.confirm_delivery()
+            channel.queue_delete(queue)
+            channel.queue_declare(queue, durable=True)
+            channel.basic_qos(prefetch_count=1)
+            for body in (b"held", b"ready"):
+                channel.basic_publish("", queue, body)
+            channel.basic_consume(queue, lambda *_: None, exclusive=True, consumer_tag=queue, arguments={"x-priority": 1})
+        until(lambda: listings(cluster, 0) == listings(cluster, 1) == listings(cluster, 2), "all nodes list the same")
+        listed = listings(cluster, at)
+        assert {name: len(found) for name, found in listed.items()} == dict.fromkeys(listed, 3)
+        assert listed["queues"] == [[f"q{number}", 1, 1, 1] for number in range(3)]
+        assert listed["consumers"] == [[f"q{number}", {"x-priority": 1}] for number in range(3)]
+        for number in range(3):
+            assert "ready" in ctl(node, "peek", f"q{number}", "1")
+        assert "Closed 1 connections" in ctl(node, "close_all_connections", "--limit", "1", "a test")
+        until(lambda: len(rows(cluster.nodes[0], "list_connections")) == 2, "one connection is closed")
+        limit = ("--limit", "5") if at else ()
+        assert "Closed 2 connections" in ctl(node, "close_all_connections", *limit, "a test")
+        until(lambda: not rows(cluster.nodes[0], "list_connections"), "all connections are closed")
+    assert not any("cannot decode" in node.log() for node in cluster.nodes)
+
+
+def test_each_node_lists_the_rows_of_all_before_and_after_the_finalize(old, new, tmp_path, closing):
+    cluster = closing(Three(new, tmp_path, **{"cluster.queue_groups": 3}))
+    cluster.nodes[2].binary = old
+    check_listings(cluster.start())
+    upgrade_steps.replace_binary(cluster.nodes[2], new)
+    await_upgraded(cluster)
+    upgrade_steps.run(cluster.nodes[0], upgrade_steps.FINALIZE)
+    check_listings(cluster)
+
+
 def test_queues_move_and_policies_are_previewed_beside_the_previous_release(old, new, tmp_path, closing):
     cluster = closing(Cluster(new, tmp_path))
     asked, _, previous = cluster.nodes

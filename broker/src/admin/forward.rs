@@ -7,45 +7,48 @@ use leveret_audit::Origin;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::parts::{self, Cursor};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
-use leveret_node::{AdminRequest, Node};
+use leveret_node::query::Form;
+use leveret_node::{Node, RunCommand};
+use serde::{Deserialize, Serialize};
 
 use super::audit;
-use super::handlers::Handled;
-use super::long_lists::PART_TIMEOUT;
+use super::handlers::{Handled, version_10};
+use super::long_lists::{NextPart, PART_TIMEOUT};
 
 /// Default `--timeout` of a forwarded command.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(300);
-/// The option in which a forwarded command names its sender.
-const ORIGIN: &str = "origin";
 /// The start of the JSON of an [`Answer::Ok`].
 pub(super) const OK_START: &[u8] = br#"{"ok":"#;
 /// A peer's answer of more bytes than this is passed on unparsed.
 const LONG_BYTES: usize = 64 << 10;
 
 /// A command for another node.
+#[derive(Serialize, Deserialize)]
 pub(super) struct ForwardedCommand {
+    #[serde(flatten)]
     pub request: Request,
     /// The sender, for the audit trail of the receiving node.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
 }
 
 impl ForwardedCommand {
-    fn encode(mut self) -> Vec<u8> {
-        let options = &mut self.request.options;
-        options.remove("node");
+    fn encode(mut self, form: Form) -> RunCommand {
+        self.request.options.remove("node");
         // A client must not name the sender itself.
-        options.remove(ORIGIN);
-        if let Some(origin) = &self.origin {
-            let json = serde_json::to_string(origin).unwrap_or_default();
-            options.insert(ORIGIN.to_owned(), json);
+        self.request.options.remove(version_10::ORIGIN);
+        if let Some(origin) = self.origin.take_if(|_| form == Form::Version10) {
+            version_10::put_origin(&mut self.request, &origin);
         }
-        parts::offer(&self.request)
+        RunCommand(parts::offer(&self).into())
     }
 
     pub(super) fn decode(json: &[u8]) -> Option<Self> {
-        let mut request: Request = serde_json::from_slice(json).ok()?;
-        let origin = request.options.remove(ORIGIN);
-        let origin = origin.and_then(|json| serde_json::from_str(&json).ok());
+        let Self {
+            mut request,
+            origin,
+        } = serde_json::from_slice(json).ok()?;
+        let origin = version_10::take_origin(&mut request).or(origin);
         Some(Self { request, origin })
     }
 }
@@ -80,16 +83,16 @@ pub fn forward_if_remote(
     }
     let origin = leveret_audit::current_origin();
     let names_origin = origin.is_some();
-    let body = ForwardedCommand {
+    let command = ForwardedCommand {
         request: request.clone(),
         origin,
     }
-    .encode();
+    .encode(node.nodes().form());
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
     let timeout = seconds
         .filter(|s| *s > 0)
         .map_or(FORWARD_TIMEOUT, Duration::from_secs);
-    let mut answer = peers.call(id, AdminRequest::Command(&body), timeout);
+    let mut answer = node.nodes().ask_peer(id, &command, timeout);
     if answer.is_some() && names_origin && audit::is_audited(request) {
         leveret_audit::recorded_elsewhere();
     }
@@ -125,10 +128,10 @@ fn pass_on_parts(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     loop {
+        let [_, id @ ..] = cursor;
         let part = node
-            .admin()
-            .peers()
-            .call(peer, AdminRequest::Command(&cursor), PART_TIMEOUT);
+            .nodes()
+            .ask_peer(peer, &NextPart(u64::from_le_bytes(id)), PART_TIMEOUT);
         let part = part.ok_or_else(|| io::Error::other("the node stopped sending the list"))?;
         match parts::split(&part) {
             (Some(next), json) => {
@@ -189,7 +192,12 @@ mod tests {
         assert!(command.request.options.is_empty());
         let mut expected: serde_json::Value = serde_json::from_str(released).unwrap();
         expected["takes_parts"] = true.into();
-        let encoded: serde_json::Value = serde_json::from_slice(&command.encode()).unwrap();
+        let named = command.encode(Form::Named).0;
+        assert!(named.windows(12).any(|part| part == br#""options":{}"#));
+        let encoded = ForwardedCommand::decode(&named)
+            .unwrap()
+            .encode(Form::Version10);
+        let encoded: serde_json::Value = serde_json::from_slice(&encoded.0).unwrap();
         assert_eq!(encoded, expected);
     }
 }

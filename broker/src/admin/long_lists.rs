@@ -9,6 +9,7 @@ use std::time::Duration;
 use leveret_ctl::parts::{self, Cursor};
 use leveret_node::Node;
 use leveret_node::panic_scope::read_only;
+use leveret_node::query::{Binary, Bytes};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -83,25 +84,28 @@ impl LongReply {
 #[derive(Default)]
 pub(super) struct OpenLists(Arc<Mutex<BTreeMap<Cursor, LongReply>>>);
 
+leveret_node::queries! {
+    /// The next part of the reply whose cursor has this id.
+    pub(super) struct NextPart(pub u64);
+    fn answer(&self, node: &Node) -> Option<Bytes> as Binary {
+        Some(OpenLists::next_part(node, parts::cursor(self.0)).ok()?.into())
+    }
+}
+
 impl OpenLists {
-    /// Answers a request for the next part, or else a command, which `run` runs.
-    pub(super) fn answer(
-        node: &Node,
-        request: &[u8],
-        run: impl FnOnce() -> io::Result<LongReply>,
-    ) -> io::Result<Vec<u8>> {
+    pub(super) fn next_part(node: &Node, cursor: Cursor) -> Result<Vec<u8>, &'static str> {
+        let reply = node.extension::<OpenLists>().0.lock().remove(&cursor);
+        let reply = reply.ok_or("the list has expired; run the command again")?;
+        Ok(Self::part(node, reply, true))
+    }
+
+    /// Renders a part of a reply and keeps the rest, or renders all of it unless `takes_parts`.
+    pub(super) fn part(node: &Node, mut reply: LongReply, takes_parts: bool) -> Vec<u8> {
         let lists = &node.extension::<OpenLists>().0;
-        let (mut reply, takes_parts) = match parts::split(request) {
-            (Some(cursor), _) => {
-                let expired = || io::Error::other("the list has expired; run the command again");
-                (lists.lock().remove(&cursor).ok_or_else(expired)?, true)
-            }
-            (None, _) => (run()?, parts::is_offered(request)),
-        };
         let has_room = takes_parts && lists.lock().len() < OPEN_MAX;
         let part = reply.render(node, if has_room { PART_BYTES } else { usize::MAX });
         if reply.rest.is_none() {
-            return Ok(part);
+            return part;
         }
         // A random id is not that of another list after a restart.
         let (cursor, lists) = (
@@ -113,6 +117,6 @@ impl OpenLists {
             tokio::time::sleep(PART_TIMEOUT).await;
             lists.lock().remove(&cursor);
         });
-        Ok([&cursor[..], &part].concat())
+        [&cursor[..], &part].concat()
     }
 }

@@ -1,77 +1,69 @@
 //! Answers the admin requests that arrive on the inter-node port.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 
 use leveret_audit::{Origin, Via};
 use leveret_ctl::commands::{Property, describe};
+use leveret_ctl::parts;
 use leveret_ctl::protocol::{Answer, Request};
-use leveret_management::{ApiSlot, Reach, Traces};
-use leveret_node::{AdminHandler, AdminRequest, Node};
-use leveret_stats::wire::{NodeRest, SentChannel, SentConnection, SentQueue};
+use leveret_node::query_table::Handler;
+use leveret_node::{AdminHandler, Node};
 use serde_json::to_vec;
 
 use super::forward::{ForwardedCommand, OK_START};
-use super::long_lists::{LongReply, OpenLists};
+use super::handlers::{cluster_wide, connections, node_details, version_10};
+use super::long_lists::{LongReply, NextPart, OpenLists};
 use super::remote::long_reply;
-use super::{audit, dispatch, handlers};
-use crate::status::query::StatusQuery;
-use crate::status::{activity, queries, queues, report, streams};
-use crate::{doctor, shovels};
+use super::{audit, dispatch};
+use crate::doctor;
+use crate::status::query;
+
+/// This crate's rows of the table of queries.
+const HANDLERS: &[Handler] = leveret_node::handlers! {
+    EndQuery, |node| node => [
+        query::NodeStatus, query::Connections, query::Channels, query::Exchanges, query::Vhosts,
+        query::VhostMessages, query::CloseConnection, query::QueueChanges, query::QueueRows,
+        query::QueueMeasurements, query::QueueActivity, query::SoleConsumers, query::Peek,
+        query::StreamPublishers, query::StreamConsumers, query::Shovels, query::RestartShovel,
+        query::RecentLog, query::Logins, query::ForgetLogins, query::ForgetSamples, query::Trace,
+        query::Traces, doctor::Probe, doctor::Service, doctor::QueueSymptoms,
+        cluster_wide::CommandPart, connections::CloseAll, node_details::WholeNode,
+        version_10::NodeDetails,
+    ];
+    EndProcess, |node| node => [NextPart];
+};
 
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
 pub(crate) fn register(node: &Node) {
     leveret_node::set_build(crate::version::BUILD.as_str());
-    node.set_admin_handler(Arc::new(Handler));
+    node.set_admin_handler(Arc::new(Commands));
 }
 
-struct Handler;
+struct Commands;
 
-impl AdminHandler for Handler {
-    fn handle(&self, node: &Node, request: AdminRequest<'_>) -> Option<Vec<u8>> {
-        match request {
-            AdminRequest::Command(json) => answer_command(node, json),
-            AdminRequest::CommandPart(json) => answer_here(node, json),
-            AdminRequest::Query(json) => answer_query(node, json),
-            AdminRequest::SearchStep(_) | AdminRequest::ToolQuery(_) => {
-                node.messages().answer_request(request)
-            }
+impl AdminHandler for Commands {
+    fn queries(&self) -> &'static [&'static [Handler]] {
+        &[HANDLERS, leveret_federation::HANDLERS]
+    }
+
+    fn run_command(&self, node: &Node, command: &[u8]) -> Option<Vec<u8>> {
+        let reply = run_forwarded(node, command)?;
+        Some(OpenLists::part(node, reply, parts::is_offered(command)))
+    }
+
+    fn handle_external(&self, node: &Node, json: &[u8]) -> Result<Vec<u8>, String> {
+        if let (Some(cursor), _) = parts::split(json) {
+            return Ok(OpenLists::next_part(node, cursor)?);
         }
-    }
-
-    fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String> {
-        let transport = "another machine, with the cookie";
-        let run = || {
-            let malformed = || std::io::Error::other("not a request of the control protocol");
-            long_reply(
-                node,
-                &Request::parse(request).ok_or_else(malformed)?,
-                transport,
-            )
-        };
-        OpenLists::answer(node, request, run).map_err(|error| error.to_string())
+        let request = Request::parse(json).ok_or("not a request of the control protocol")?;
+        let reply = long_reply(node, &request, "another machine, with the cookie");
+        let reply = reply.map_err(|error| error.to_string())?;
+        Ok(OpenLists::part(node, reply, parts::is_offered(json)))
     }
 }
 
-/// Runs this node's part of a cluster-wide command and returns the output as JSON. Returns `None`
-/// if the command is not cluster-wide or fails.
-fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
-    let request: Request = serde_json::from_slice(request).ok()?;
-    if !describe(&request.verb).is(Property::ClusterWide) {
-        return None;
-    }
-    let handled = handlers::handle_local(node, &request).ok()?;
-    let mut json = Vec::new();
-    handled.write(node, &mut json).ok().map(|()| json)
-}
-
-/// Runs a command forwarded by a peer and returns the encoded answer once the change is durable.
-/// Returns `None` if the request is malformed or may not be forwarded.
-fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
-    let run = || run_forwarded(node, request).ok_or(ErrorKind::InvalidInput.into());
-    OpenLists::answer(node, request, run).ok()
-}
-
+/// Runs a peer's command, and returns its reply once the change is durable. Returns `None` if the
+/// request is malformed or may not be forwarded.
 fn run_forwarded(node: &Node, request: &[u8]) -> Option<LongReply> {
     let ForwardedCommand { request, origin } = ForwardedCommand::decode(request)?;
     if describe(&request.verb).is(Property::SocketOnly) || request.flag("node") {
@@ -91,81 +83,56 @@ fn run_forwarded(node: &Node, request: &[u8]) -> Option<LongReply> {
     }
 }
 
-/// Answers a peer's query in JSON, or returns `None` if it cannot be decoded. This blocks, so it
-/// must not run on a thread that serves connections.
-pub fn answer_query(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
-    if let Ok(query) = serde_json::from_slice(body) {
-        answer_status_query(node, query)
-    } else if let Ok(query) = serde_json::from_slice(body) {
-        node.answer_query(query)
-    } else {
-        leveret_federation::answer_request(node, body)
-    }
-}
+#[cfg(test)]
+mod tests {
+    use leveret_node::query::assert_released as pin;
 
-fn answer_status_query(node: &Node, query: StatusQuery) -> Option<Vec<u8>> {
-    let (here, name) = (Reach::Here, node.name());
-    let answer = match query {
-        StatusQuery::Node => to_vec(&report::own(node)),
-        StatusQuery::Connections(samples) => {
-            let own = queries::connections(node, here, samples);
-            to_vec(&Vec::from_iter(own.map(SentConnection::from)))
+    use super::*;
+
+    #[test]
+    fn each_name_has_one_row() {
+        let higher = Commands.queries().iter().copied().flatten();
+        let mut names = std::collections::BTreeSet::new();
+        for row in leveret_node::query_table::HANDLERS.iter().chain(higher) {
+            assert!(names.insert(row.name), "{}", row.name);
         }
-        StatusQuery::Channels(which, window) => {
-            let own = report::channels(node, &which, window).into_iter();
-            to_vec(&Vec::from_iter(own.map(SentChannel::from)))
-        }
-        StatusQuery::Exchanges(which, window) => {
-            to_vec(&queries::exchanges(node, here, which, window))
-        }
-        StatusQuery::Vhosts { bytes, messages } => {
-            to_vec(&queries::vhosts(node, here, bytes, messages))
-        }
-        StatusQuery::Trace(poll) => to_vec(&poll.execute(node)),
-        StatusQuery::CloseConnection(id, reason) => {
-            to_vec(&queries::close_local(node, id, &reason))
-        }
-        StatusQuery::QueueChanges(cursors) => to_vec(&queues::own_changes(node, &cursors)),
-        StatusQuery::QueueRows(ids) => {
-            let own = queues::own_page(node, &ids);
-            to_vec(&Vec::from_iter(own.map(SentQueue::from)))
-        }
-        StatusQuery::StreamPublishers => to_vec(&streams::own(node).publishers()),
-        StatusQuery::StreamConsumers => to_vec(&streams::own(node).consumers()),
-        StatusQuery::RecentLog(query) => to_vec(&queries::recent_log(node, name, &query)?),
-        StatusQuery::Shovels => to_vec(&shovels::reports(node)),
-        StatusQuery::RestartShovel(vhost, shovel) => {
-            to_vec(&shovels::of(node).restart(&vhost, &shovel))
-        }
-        StatusQuery::Logins { by_source } => to_vec(&queries::logins_of(node, name, by_source)?),
-        StatusQuery::ForgetLogins => {
-            queries::forget_logins(node, name);
-            to_vec(&())
-        }
-        StatusQuery::ForgetSamples => {
-            queries::forget_samples(node, Some(name));
-            to_vec(&())
-        }
-        StatusQuery::Traces(request) => {
-            let api = node.extension::<ApiSlot>().get()?;
-            to_vec(&Traces::answer(&api, request))
-        }
-        StatusQuery::Peek(group, queue, peek) => {
-            to_vec(&queries::peek_local(node, group, queue, &peek)?)
-        }
-        StatusQuery::QueueMeasurements(only) => {
-            to_vec(&Vec::from_iter(node.queue_reports().measurements(only)))
-        }
-        StatusQuery::QueueActivity(ids) => to_vec(&activity::own(node).of_queues(&ids)),
-        StatusQuery::QueueSymptoms { window_s } => to_vec(&doctor::symptoms::own(node, window_s)),
-        StatusQuery::SoleConsumers(ids) => to_vec(&queues::own_sole_consumers(node, &ids)),
-        StatusQuery::VhostMessages(window) => to_vec(&node.connections().vhost_messages(window)),
-        StatusQuery::NodeRest { is_full } => {
-            let own = handlers::node_details::own(node, is_full);
-            to_vec(&(name, NodeRest::of(&own)))
-        }
-        StatusQuery::Probe { window_s } => to_vec(&doctor::probe::own(node, window_s)),
-        StatusQuery::Service { window_s } => to_vec(&doctor::service::own(node, window_s)),
-    };
-    answer.ok()
+    }
+
+    /// The bytes are those of the encoders of b3758999.
+    #[test]
+    #[rustfmt::skip]
+    fn queries_have_the_bytes_of_release_0_7_0() {
+        let window = r#"{"range":{"age_s":1,"incr_s":1},"last_ms":5000}"#;
+        let timed = |json: &str| json.replace("WINDOW", window);
+        pin::<query::NodeStatus>(4, r#""Node""#);
+        pin::<query::Connections>(4, r#"{"Connections":null}"#);
+        pin::<query::Connections>(4, timed(r#"{"Connections":{"window":WINDOW,"of":["a -> b"]}}"#));
+        pin::<query::Channels>(4, r#"{"Channels":[{"FromQueue":7},null]}"#);
+        pin::<query::Exchanges>(4, timed(r#"{"Exchanges":["All",WINDOW]}"#));
+        pin::<query::Vhosts>(4, timed(r#"{"Vhosts":{"bytes":null,"messages":WINDOW}}"#));
+        pin::<query::VhostMessages>(4, r#"{"VhostMessages":null}"#);
+        pin::<query::CloseConnection>(4, r#"{"Close":["fffffffffffffffffffffffffffffffa","why"]}"#);
+        pin::<query::QueueChanges>(4, r#"{"QueueChanges":{"1":[2,3]}}"#);
+        pin::<query::QueueRows>(4, r#"{"QueueRows":[7]}"#);
+        pin::<query::QueueMeasurements>(4, r#"{"QueueDetails":7}"#);
+        pin::<query::QueueActivity>(4, r#"{"QueueActivity":[7]}"#);
+        pin::<query::SoleConsumers>(4, r#"{"SoleConsumers":[7,8]}"#);
+        pin::<query::Peek>(4, r#"{"Peek":[256,7,{"skip":1,"count":2,"truncate":3,"auto":true}]}"#);
+        pin::<query::StreamPublishers>(4, r#""StreamPublishers""#);
+        pin::<query::StreamConsumers>(4, r#""StreamConsumers""#);
+        pin::<query::Shovels>(4, r#""Shovels""#);
+        pin::<query::RestartShovel>(4, r#"{"RestartShovel":["/","mover"]}"#);
+        pin::<query::RecentLog>(4, r#"{"RecentLog":{"search":"disk","level":"warning","limit":5}}"#);
+        pin::<query::Logins>(4, r#"{"Logins":{"by_source":true}}"#);
+        pin::<query::ForgetLogins>(4, r#""ForgetLogins""#);
+        pin::<query::ForgetSamples>(4, r#""ForgetSamples""#);
+        pin::<query::Trace>(4, r#"{"Trace":{"asked":{"number":0,"vhost":"","message_id":null,"correlation_id":null,"queue":null,"seconds":0},"after":{}}}"#);
+        pin::<query::Traces>(4, r#"{"Traces":"Files"}"#);
+        pin::<doctor::Probe>(4, r#"{"Probe":{"window_s":60}}"#);
+        pin::<doctor::Service>(4, r#"{"Service":{"window_s":60}}"#);
+        pin::<doctor::QueueSymptoms>(4, r#"{"QueueSymptoms":{"window_s":60}}"#);
+        pin::<version_10::NodeDetails>(4, r#"{"NodeDetails":{"is_full":true}}"#);
+        pin::<cluster_wide::CommandPart>(2, r#"{"v":1,"verb":"list_channels","args":[],"options":{}}"#);
+        pin::<NextPart>(5, b"\0\x07\0\0\0\0\0\0\xff");
+    }
 }

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use leveret_doctor::facts::{Channel, Connection, Facts, Publishing, Scope, Unroutable};
 use leveret_doctor::service::Service;
-use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_stats::{ChannelReport, Channels, ConnectionReport, Counted, Flow, Numbers, Window};
 
-use crate::status::queries;
+use crate::status::query;
 
 /// A channel's counters of dropped and returned messages.
 const UNROUTABLE: [&str; 2] = ["drop_unroutable", "return_unroutable"];
@@ -21,11 +20,13 @@ type Clients = BTreeMap<(String, String), Connection>;
 pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
     let window = Window::at(node.now_ms().saturating_sub(facts.window_s * 1000));
     facts.unroutable = unroutable(node, scope, window);
-    let reports = Vec::from_iter(queries::connections(node, Reach::Everywhere, None));
+    let reports = node.ask_all(&query::Connections(None)).concat();
     super::settings::gather(node, &reports, facts);
     let mut clients: Clients = reports.iter().map(client).collect();
     if !facts.unroutable.is_empty() {
-        let channels = queries::channels(node, Reach::Everywhere, Channels::All, Some(window));
+        let channels = node
+            .ask_all(&query::Channels(Channels::All, Some(window)))
+            .concat();
         for channel in &channels {
             add_unroutable(&mut clients, channel);
         }
@@ -98,7 +99,7 @@ pub(super) fn counter<'a>(numbers: &'a Numbers, name: &str) -> Option<&'a Counte
 fn unroutable(node: &Node, scope: &Scope, window: Window) -> Vec<Unroutable> {
     let (bytes, messages) = (None, Some(window));
     let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();
-    for report in queries::vhosts(node, Reach::Everywhere, bytes, messages) {
+    for report in node.ask_all(&query::Vhosts { bytes, messages }).concat() {
         let (dropped, returned) = sums.entry(report.name).or_default();
         *dropped += increase(&report.dropped).unwrap_or(0);
         *returned += increase(&report.returned).unwrap_or(0);

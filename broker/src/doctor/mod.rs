@@ -28,13 +28,32 @@ use leveret_node::Node;
 use leveret_stats::{MessageStats, NodeReport, QueueParts, QueueSelection};
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 
-use crate::status::query::StatusQuery;
 use crate::status::{self, queries};
 
 /// The window in seconds, unless `--window` sets another.
 pub(crate) const WINDOW_DEFAULT_S: u64 = 60;
 /// Timeout for a peer's clock. A slower answer would say little about the offset.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
+
+leveret_node::queries! {
+    /// The facts about the node's disk, certificates and listeners.
+    pub(crate) struct Probe { window_s: u64 }
+    fn answer(&self, node: &Node) -> Option<facts::Probe> {
+        Some(probe::own(node, self.window_s))
+    }
+
+    /// The clients that the node refuses or holds.
+    pub(crate) struct Service { window_s: u64 }
+    fn answer(&self, node: &Node) -> Option<leveret_doctor::service::Service> {
+        Some(service::own(node, self.window_s))
+    }
+
+    /// The symptoms of the queues that the node leads.
+    pub(crate) struct QueueSymptoms { window_s: u64 }
+    fn answer(&self, node: &Node) -> Option<Vec<(u64, facts::Symptoms)>> {
+        Some(symptoms::own(node, self.window_s))
+    }
+}
 
 /// Records the facts that need a history. Call every five seconds.
 pub(crate) fn sample(node: &Node) {
@@ -54,11 +73,7 @@ pub(crate) fn gather(
     let api = node.extension::<ApiSlot>().get();
     let past = |age_ms| api.as_ref().map(|api| api.past(age_ms)).unwrap_or_default();
     let (start, middle) = (past(window_s * 1000), past(window_s * 500));
-    let probes = queries::by_node(
-        node,
-        &StatusQuery::Probe { window_s },
-        probe::own(node, window_s),
-    );
+    let probes = queries::by_node(node, &Probe { window_s });
     let mut facts = Facts {
         window_s,
         not_started: node.base().readiness().not_ready_reason(),
@@ -101,11 +116,7 @@ pub(crate) fn gather(
     facts.starting_nodes = node.admin().peers().starting();
     facts.deployment =
         crate::deployment::detect((!is_remote).then_some(&node.config().node.data_dir));
-    facts.services = queries::by_node(
-        node,
-        &StatusQuery::Service { window_s },
-        service::own(node, window_s),
-    );
+    facts.services = queries::by_node(node, &Service { window_s });
     clients::gather(node, scope, &mut facts);
     message_keys::gather(node, window_s, shows_keys, &mut facts);
     shovels::gather(node, &mut facts);

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use leveret_audit::{Query, Verdict};
 use leveret_doctor::Launcher;
 use leveret_doctor::production::{InVhost, Setup, Usage};
-use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_stats::{ChannelReport, Channels, ListenerReport};
 use leveret_topology::{GUEST, QueueId, QueueInfo, QueueType, Topology, belongs_to_exchange};
 
-use crate::status::queries;
+use crate::status::query;
 
 /// Passwords of examples and defaults, which any scanner tries.
 const KNOWN_PASSWORDS: [&str; 7] = [
@@ -46,7 +45,7 @@ pub(super) fn setup(node: &Node, remote: &[ListenerReport]) -> Setup {
 
 /// How the cluster is used. Blocks.
 pub(crate) fn usage(node: &Node) -> Usage {
-    let channels = queries::channels(node, Reach::Everywhere, Channels::All, None);
+    let channels = node.ask_all(&query::Channels(Channels::All, None)).concat();
     let mut usage = Usage {
         has_external_users: node.rules().auth().is_some(),
         backup_ms: backup_ms(node),

@@ -2,17 +2,16 @@
 
 use leveret_bytes::ClusterFeature;
 use leveret_doctor::facts::Facts;
-use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_shovel::definition::Definition;
 use leveret_stats::ShovelReport;
 
 use crate::shovels::{COMPONENT, configured};
-use crate::status::queries;
+use crate::status::query;
 
 pub(super) fn gather(node: &Node, facts: &mut Facts) {
     let is_finalized = ClusterFeature::KeptByShovels.is_on(node.base());
-    for shovel in queries::shovels(node, Reach::Everywhere) {
+    for shovel in node.ask_all(&query::Shovels).concat() {
         if !is_finalized
             && definition(node, &shovel).is_some_and(|found| found.drops_until_finalize())
         {

@@ -6,8 +6,8 @@ use leveret_doctor::facts::{Discards, Facts, Queue, Symptoms, TopPublisher};
 use leveret_node::Node;
 use leveret_topology::Topology;
 
-use crate::status::query::StatusQuery;
-use crate::status::{activity, queries};
+use super::QueueSymptoms;
+use crate::status::activity;
 
 /// The most queues whose publishers are looked up.
 const SUSPECTS_MAX: usize = 100;
@@ -38,12 +38,8 @@ pub(super) fn gather(node: &Node, facts: &mut Facts) {
         return;
     }
     let window_s = facts.window_s;
-    facts.symptoms.extend(own(node, window_s));
-    let answers =
-        queries::ask_all::<Vec<(u64, Symptoms)>>(node, &StatusQuery::QueueSymptoms { window_s });
-    for (_, symptoms) in answers {
-        facts.symptoms.extend(symptoms);
-    }
+    let answers = node.ask_all(&QueueSymptoms { window_s });
+    facts.symptoms.extend(answers.concat());
     read_metadata(&node.topology(), facts);
     find_publishers(node, facts);
 }

@@ -33,7 +33,7 @@ use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
 use crate::admin::node_details;
-use crate::status::{activity, certificates, queries, queues, report, streams};
+use crate::status::{activity, certificates, queries, query, queues, report, streams};
 
 /// Gives the HTTP API access to a node.
 pub struct NodeSubjects {
@@ -187,9 +187,7 @@ impl LocalNode for NodeSubjects {
     }
 
     fn full_report(&self) -> NodeReport {
-        let mut own = report::own(&self.node);
-        node_details::add(&self.node, &mut own, true);
-        own
+        node_details::whole(&self.node, true)
     }
 
     fn is_in_minority(&self) -> bool {
@@ -276,11 +274,11 @@ impl Cluster for NodeSubjects {
     }
 
     fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>> {
-        queries::logins_of(&self.node, node, by_source)
+        self.node.ask(node, &query::Logins { by_source })
     }
 
     fn forget_logins(&self, node: &str) -> bool {
-        queries::forget_logins(&self.node, node)
+        self.node.ask(node, &query::ForgetLogins).is_some()
     }
 
     fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry> {
@@ -292,11 +290,11 @@ impl Cluster for NodeSubjects {
         node: &str,
         question: TraceRequest,
     ) -> Option<Result<serde_json::Value, String>> {
-        queries::traces_of(&self.node, node, question)
+        self.node.ask(node, &query::Traces(question))
     }
 
     fn recent_log(&self, node: &str, query: &LogQuery) -> Option<Vec<LogLine>> {
-        queries::recent_log(&self.node, node, query)
+        self.node.ask(node, &query::RecentLog(query.clone()))
     }
 
     fn needed_nodes(&self) -> BTreeMap<String, String> {
@@ -318,7 +316,7 @@ impl Queues for NodeSubjects {
     }
 
     fn changes(&self, cursors: Cursors) -> BTreeMap<u32, GroupChanges> {
-        queues::changes(&self.node, cursors)
+        self.node.ask_all(&query::QueueChanges(cursors)).concat()
     }
 
     fn activity(&self, id: u64) -> QueueActivity {
@@ -387,7 +385,7 @@ impl Messages for NodeSubjects {
 
 impl Connections for NodeSubjects {
     fn list(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionReport> {
-        queries::connections(&self.node, reach, samples).collect()
+        queries::rows(&self.node, reach, &query::Connections(samples))
     }
 
     fn channels(
@@ -396,7 +394,7 @@ impl Connections for NodeSubjects {
         which: Channels,
         window: Option<Window>,
     ) -> Vec<ChannelReport> {
-        queries::channels(&self.node, reach, which, window)
+        queries::rows(&self.node, reach, &query::Channels(which, window))
     }
 
     fn channel_totals(&self) -> ChannelTotals {
@@ -404,7 +402,8 @@ impl Connections for NodeSubjects {
     }
 
     fn close(&self, id: OwnerId, reason: &str) {
-        queries::close(&self.node, id, reason);
+        self.node
+            .ask_any(&query::CloseConnection(id, reason.to_owned()));
     }
 
     fn dial(&self, caller: Option<SocketAddr>, trusted: bool) -> DuplexStream {
@@ -433,7 +432,11 @@ impl Traffic for NodeSubjects {
     }
 
     fn forget_samples(&self, node: Option<&str>) {
-        queries::forget_samples(&self.node, node);
+        // Failures are ignored: a node that is down has no samples.
+        match node {
+            Some(name) => _ = self.node.ask(name, &query::ForgetSamples),
+            None => _ = self.node.ask_all(&query::ForgetSamples),
+        }
     }
 
     fn samples_forgotten(&self) -> u64 {
@@ -441,7 +444,7 @@ impl Traffic for NodeSubjects {
     }
 
     fn exchanges(&self, which: Exchanges, window: Option<Window>) -> Vec<ExchangeReport> {
-        queries::exchanges(&self.node, Reach::Everywhere, which, window)
+        self.node.ask_all(&query::Exchanges(which, window)).concat()
     }
 
     fn own_exchanges(&self) -> Vec<(ExchangeReport, MessageStats)> {
@@ -449,11 +452,13 @@ impl Traffic for NodeSubjects {
     }
 
     fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport> {
-        queries::vhosts(&self.node, Reach::Everywhere, bytes, messages)
+        self.node
+            .ask_all(&query::Vhosts { bytes, messages })
+            .concat()
     }
 
     fn vhost_messages(&self, window: Option<Window>) -> Vec<(String, Vec<Counted>)> {
-        queries::vhost_messages(&self.node, window)
+        self.node.ask_all(&query::VhostMessages(window)).concat()
     }
 
     fn protocol_reports(&self) -> Vec<(&'static str, NodeReport)> {
@@ -479,11 +484,12 @@ impl Traffic for NodeSubjects {
 
 impl Links for NodeSubjects {
     fn shovels(&self, reach: Reach) -> Vec<ShovelReport> {
-        queries::shovels(&self.node, reach)
+        queries::rows(&self.node, reach, &query::Shovels)
     }
 
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool {
-        queries::restart_shovel(&self.node, vhost, name)
+        self.node
+            .ask_any(&query::RestartShovel(vhost.to_owned(), name.to_owned()))
     }
 
     fn federation_links(&self, reach: Reach) -> Vec<leveret_stats::LinkReport> {

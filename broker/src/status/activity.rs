@@ -4,7 +4,7 @@ use leveret_node::{ActivityReports, Node};
 use leveret_stats::QueueActivity;
 
 use super::queries::by_node;
-use super::query::StatusQuery;
+use super::query;
 
 /// This node's part.
 pub(crate) fn own(node: &Node) -> ActivityReports<'_> {
@@ -13,8 +13,7 @@ pub(crate) fn own(node: &Node) -> ActivityReports<'_> {
 
 /// The activity of each of these queues on all nodes that answer.
 pub(crate) fn of_queues(node: &Node, ids: &[u64]) -> Vec<QueueActivity> {
-    let own = own(node).of_queues(ids);
-    let parts = by_node(node, &StatusQuery::QueueActivity(ids.to_vec()), own);
+    let parts = by_node(node, &query::QueueActivity(ids.to_vec()));
     let members = node
         .admin()
         .overview()

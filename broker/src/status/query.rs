@@ -1,189 +1,164 @@
-//! The queries that this crate sends to its peers. `admin/peers.rs` answers them.
-//!
-//! A query and its answer travel as JSON. A release that does not know a variant gives no answer.
+//! The queries about a node's clients, queues, shovels and log. `admin/peers.rs` has their rows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
-use leveret_management::{LogQuery, Peek, TraceRequest};
+use leveret_management::{ApiSlot, Cursors, GroupChanges, LogLine, LogQuery, TraceRequest};
+use leveret_node::Node;
+use leveret_node::query::ListOf;
 use leveret_node::trace::TracePoll;
-use leveret_stats::{Channels, Exchanges, Samples, Window};
+use leveret_stats::version_10::{SentChannel, SentConnection, SentQueue};
+use leveret_stats::{
+    self as stats, ChannelReport, ConnectionReport, Counted, ExchangeReport, LoginReport,
+    NodeReport, QueueReport, Samples, ShovelReport, SoleConsumer, StreamConsumerReport,
+    StreamPublisherReport, VhostReport, Window,
+};
 use leveret_topology::OwnerId;
-use serde::{Deserialize, Serialize};
+use leveret_trace::timeline::NodeEvents;
+use serde_json::Value;
 
-/// A query about one node's local state. The variant names are part of the wire format.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum StatusQuery {
-    /// Returns a `NodeReport`.
-    Node,
-    /// Returns a list of `SentConnection`, with time series for the selected connections.
-    Connections(Option<Samples>),
-    /// Returns a list of `SentChannel`, with time series for the window.
-    Channels(Channels, Option<Window>),
-    /// Returns a list of `ExchangeReport`, with time series for the window.
-    Exchanges(Exchanges, Option<Window>),
-    /// Returns a list of `VhostReport`, with time series of bytes and of messages.
-    Vhosts {
-        /// The window of the byte series.
-        bytes: Option<Window>,
-        /// The window of the message series.
-        messages: Option<Window>,
-    },
-    /// Renews a message watch and returns the node's trace events.
-    Trace(TracePoll),
-    /// Closes this connection with this reason. Returns whether the node has the connection.
-    #[serde(rename = "Close")]
-    CloseConnection(OwnerId, String),
-    /// Returns the `GroupChanges` of each group that the node leads.
-    QueueChanges(leveret_management::Cursors),
-    /// Returns a `SentQueue` for each of these queues that the node leads.
-    QueueRows(Vec<u64>),
-    /// Returns a list of `StreamPublisherReport`.
-    StreamPublishers,
-    /// Returns a list of `StreamConsumerReport`, without lags.
-    StreamConsumers,
-    /// Returns a list of `LogLine`.
-    RecentLog(LogQuery),
-    /// Returns a list of `ShovelReport`.
-    Shovels,
-    /// Restarts the shovel with this virtual host and name. Returns whether the node runs it.
-    RestartShovel(String, String),
-    /// Returns a list of `LoginReport`.
-    Logins {
-        /// Whether to break the counts down by address and user.
-        by_source: bool,
-    },
-    /// Resets the login counts. Returns nothing.
-    ForgetLogins,
-    /// Resets the samples from which rates are computed. Returns nothing.
-    ForgetSamples,
-    /// A request to the node's trace files. Returns the result or an error text.
-    Traces(TraceRequest),
-    /// Peeks at ready messages, by group and queue id. Returns them in the API's format, or nothing
-    /// if the node is not the leader.
-    Peek(u32, u64, Peek),
-    /// Returns the ids and measurements of the queues that the node leads, or of one of them.
-    #[serde(rename = "QueueDetails")]
-    QueueMeasurements(Option<u64>),
-    /// Returns the node's `QueueActivity` of each of these queues.
-    QueueActivity(Vec<u64>),
-    /// Returns the ids and `Symptoms` of the queues that the node leads.
-    QueueSymptoms { window_s: u64 },
-    /// Returns the node's exclusive or single active consumers of these queues, with the queues' ids.
-    SoleConsumers(BTreeSet<u64>),
-    /// Returns the name and the message counters of each virtual host.
-    VhostMessages(Option<Window>),
-    /// Returns the node's name and `NodeRest`. Without `is_full` that has only the counters.
-    #[serde(rename = "NodeDetails")]
-    NodeRest { is_full: bool },
-    /// Returns the facts about the node's disk, certificates and listeners, for `doctor`.
-    Probe { window_s: u64 },
-    /// Returns the clients that the node refuses or holds, for `doctor`.
-    Service { window_s: u64 },
-}
+use super::{activity, queries, queues, report, streams};
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+leveret_node::queries! {
+    /// The node's report.
+    pub(crate) struct NodeStatus;
+    fn answer(&self, node: &Node) -> Option<NodeReport> {
+        Some(report::own(node))
+    }
 
-    /// The JSON was printed by the enums of f5272a5a, for the variants that it has.
-    #[test]
-    fn queries_have_the_bytes_of_release_0_4_0() {
-        let window = Window::at(5000);
-        let samples = [
-            StatusQuery::Node,
-            StatusQuery::Connections(Some(Samples {
-                window,
-                of: ["a -> b".into()].into(),
-            })),
-            StatusQuery::Channels(Channels::FromQueue(7), None),
-            StatusQuery::Exchanges(Exchanges::All, Some(window)),
-            StatusQuery::Vhosts {
-                bytes: None,
-                messages: Some(window),
-            },
-            StatusQuery::Trace(TracePoll::default()),
-            StatusQuery::CloseConnection(OwnerId(u128::MAX - 5), "why".into()),
-            StatusQuery::QueueChanges([(1, (2, 3))].into()),
-            StatusQuery::QueueRows(vec![7]),
-            StatusQuery::StreamPublishers,
-            StatusQuery::StreamConsumers,
-            StatusQuery::RecentLog(LogQuery {
-                search: "disk".into(),
-                level: leveret_management::Severity::Warning,
-                limit: 5,
-            }),
-            StatusQuery::Shovels,
-            StatusQuery::RestartShovel("/".into(), "mover".into()),
-            StatusQuery::Logins { by_source: true },
-            StatusQuery::ForgetLogins,
-            StatusQuery::ForgetSamples,
-            StatusQuery::Traces(TraceRequest::Files),
-            StatusQuery::Peek(
-                256,
-                7,
-                Peek {
-                    skip: 1,
-                    count: 2,
-                    truncate: 3,
-                    auto: true,
-                },
-            ),
-            StatusQuery::QueueMeasurements(Some(7)),
-            StatusQuery::QueueActivity(vec![7]),
-            StatusQuery::QueueSymptoms { window_s: 60 },
-            StatusQuery::SoleConsumers([7, 8].into()),
-            StatusQuery::VhostMessages(None),
-            StatusQuery::NodeRest { is_full: true },
-            StatusQuery::Probe { window_s: 60 },
-            StatusQuery::Service { window_s: 60 },
-        ];
-        for sample in samples {
-            let released = match sample {
-                StatusQuery::Node => r#""Node""#,
-                StatusQuery::Connections(..) => {
-                    r#"{"Connections":{"window":{"range":{"age_s":1,"incr_s":1},"last_ms":5000},"of":["a -> b"]}}"#
-                }
-                StatusQuery::Channels(..) => r#"{"Channels":[{"FromQueue":7},null]}"#,
-                StatusQuery::Exchanges(..) => {
-                    r#"{"Exchanges":["All",{"range":{"age_s":1,"incr_s":1},"last_ms":5000}]}"#
-                }
-                StatusQuery::Vhosts { .. } => {
-                    r#"{"Vhosts":{"bytes":null,"messages":{"range":{"age_s":1,"incr_s":1},"last_ms":5000}}}"#
-                }
-                StatusQuery::Trace(..) => {
-                    r#"{"Trace":{"asked":{"number":0,"vhost":"","message_id":null,"correlation_id":null,"queue":null,"seconds":0},"after":{}}}"#
-                }
-                StatusQuery::CloseConnection(..) => {
-                    r#"{"Close":["fffffffffffffffffffffffffffffffa","why"]}"#
-                }
-                StatusQuery::QueueChanges(..) => r#"{"QueueChanges":{"1":[2,3]}}"#,
-                StatusQuery::QueueRows(..) => r#"{"QueueRows":[7]}"#,
-                StatusQuery::StreamPublishers => r#""StreamPublishers""#,
-                StatusQuery::StreamConsumers => r#""StreamConsumers""#,
-                StatusQuery::RecentLog(..) => {
-                    r#"{"RecentLog":{"search":"disk","level":"warning","limit":5}}"#
-                }
-                StatusQuery::Shovels => r#""Shovels""#,
-                StatusQuery::RestartShovel(..) => r#"{"RestartShovel":["/","mover"]}"#,
-                StatusQuery::Logins { .. } => r#"{"Logins":{"by_source":true}}"#,
-                StatusQuery::ForgetLogins => r#""ForgetLogins""#,
-                StatusQuery::ForgetSamples => r#""ForgetSamples""#,
-                StatusQuery::Traces(..) => r#"{"Traces":"Files"}"#,
-                StatusQuery::Peek(..) => {
-                    r#"{"Peek":[256,7,{"skip":1,"count":2,"truncate":3,"auto":true}]}"#
-                }
-                StatusQuery::QueueMeasurements(..) => r#"{"QueueDetails":7}"#,
-                StatusQuery::QueueActivity(..) => r#"{"QueueActivity":[7]}"#,
-                StatusQuery::QueueSymptoms { .. } => r#"{"QueueSymptoms":{"window_s":60}}"#,
-                StatusQuery::SoleConsumers(..) => r#"{"SoleConsumers":[7,8]}"#,
-                StatusQuery::VhostMessages(..) => r#"{"VhostMessages":null}"#,
-                StatusQuery::NodeRest { .. } => r#"{"NodeDetails":{"is_full":true}}"#,
-                StatusQuery::Probe { .. } => r#"{"Probe":{"window_s":60}}"#,
-                StatusQuery::Service { .. } => r#"{"Service":{"window_s":60}}"#,
-            };
-            assert_eq!(serde_json::to_string(&sample).unwrap(), released);
-            let decoded: StatusQuery = serde_json::from_str(released).unwrap();
-            assert_eq!(serde_json::to_string(&decoded).unwrap(), released);
-        }
+    /// The open connections, with time series for those that the samples name.
+    pub(crate) struct Connections(pub Option<Samples>);
+    fn answer(&self, node: &Node) -> Option<Vec<ConnectionReport>> as ListOf<SentConnection> {
+        Some(report::connections(node, self.0.clone()).collect())
+    }
+
+    /// The matching channels with their consumers, and time series for the window.
+    pub(crate) struct Channels(pub stats::Channels, pub Option<Window>);
+    fn answer(&self, node: &Node) -> Option<Vec<ChannelReport>> as ListOf<SentChannel> {
+        Some(report::channels(node, &self.0, self.1))
+    }
+
+    /// The traffic of the matching exchanges that the node has used.
+    pub(crate) struct Exchanges(pub stats::Exchanges, pub Option<Window>);
+    fn answer(&self, node: &Node) -> Option<Vec<ExchangeReport>> {
+        Some(node.exchange_flows().reports(&self.0, self.1))
+    }
+
+    /// The traffic of each virtual host that has had a connection to the node, with time series.
+    pub(crate) struct Vhosts { pub bytes: Option<Window>, pub messages: Option<Window> }
+    fn answer(&self, node: &Node) -> Option<Vec<VhostReport>> {
+        Some(node.connections().vhosts(self.bytes, self.messages))
+    }
+
+    /// The names and the message counters of those virtual hosts.
+    pub(crate) struct VhostMessages(pub Option<Window>);
+    fn answer(&self, node: &Node) -> Option<Vec<(String, Vec<Counted>)>> {
+        Some(node.connections().vhost_messages(self.0))
+    }
+
+    /// Closes this connection with this reason. Says whether the node has the connection.
+    pub(crate) struct CloseConnection(pub OwnerId, pub String);
+    fn answer(&self, node: &Node) -> Option<bool> {
+        Some(queries::close_local(node, self.0, &self.1))
+    }
+
+    /// The changes of each group that the node leads.
+    pub(crate) struct QueueChanges(pub Cursors);
+    fn answer(&self, node: &Node) -> Option<BTreeMap<u32, GroupChanges>> {
+        Some(queues::own_changes(node, &self.0))
+    }
+
+    /// The counts, measurements and ages of those of these queues that the node leads.
+    pub(crate) struct QueueRows(pub Vec<u64>);
+    fn answer(&self, node: &Node) -> Option<Vec<QueueReport>> as ListOf<SentQueue> {
+        Some(queues::own_page(node, &self.0))
+    }
+
+    /// The measurements of the queues that the node leads, or of one of them.
+    pub(crate) struct QueueMeasurements(pub Option<u64>);
+    fn answer(&self, node: &Node) -> Option<Vec<(u64, Box<QueueReport>)>> {
+        Some(Vec::from_iter(node.queue_reports().measurements(self.0)))
+    }
+
+    /// The node's part of the activity of each of these queues.
+    pub(crate) struct QueueActivity(pub Vec<u64>);
+    fn answer(&self, node: &Node) -> Option<Vec<stats::QueueActivity>> {
+        Some(activity::own(node).of_queues(&self.0))
+    }
+
+    /// The node's exclusive or single active consumers of these queues.
+    pub(crate) struct SoleConsumers(pub BTreeSet<u64>);
+    fn answer(&self, node: &Node) -> Option<Vec<(u64, SoleConsumer)>> {
+        Some(queues::own_sole_consumers(node, &self.0))
+    }
+
+    /// Ready messages of a group's queue, in the API's format. Only the leader answers. Its answer is
+    /// `None` if the read fails.
+    pub(crate) struct Peek(pub u32, pub u64, pub leveret_management::Peek);
+    fn answer(&self, node: &Node) -> Option<Option<Vec<Value>>> {
+        queries::peek_local(node, self.0, self.1, &self.2)
+    }
+
+    /// The publishers of the stream protocol.
+    pub(crate) struct StreamPublishers;
+    fn answer(&self, node: &Node) -> Option<Vec<StreamPublisherReport>> {
+        Some(streams::own(node).publishers())
+    }
+
+    /// The consumers of the stream protocol, without their lags.
+    pub(crate) struct StreamConsumers;
+    fn answer(&self, node: &Node) -> Option<Vec<StreamConsumerReport>> {
+        Some(streams::own(node).consumers())
+    }
+
+    /// The shovels that run on the node.
+    pub(crate) struct Shovels;
+    fn answer(&self, node: &Node) -> Option<Vec<ShovelReport>> {
+        Some(crate::shovels::reports(node))
+    }
+
+    /// Restarts the shovel with this virtual host and name. Says whether the node runs it.
+    pub(crate) struct RestartShovel(pub String, pub String);
+    fn answer(&self, node: &Node) -> Option<bool> {
+        Some(crate::shovels::of(node).restart(&self.0, &self.1))
+    }
+
+    /// The matching lines of the node's recent log.
+    pub(crate) struct RecentLog(pub LogQuery);
+    fn answer(&self, _: &Node) -> Option<Vec<LogLine>> {
+        Some(crate::logging::recent::lines(&self.0))
+    }
+
+    /// The login counts. `by_source` breaks them down by address and user.
+    pub(crate) struct Logins { pub by_source: bool }
+    fn answer(&self, node: &Node) -> Option<Vec<LoginReport>> {
+        Some(node.logins().report(self.by_source))
+    }
+
+    /// Resets the login counts.
+    pub(crate) struct ForgetLogins;
+    fn answer(&self, node: &Node) -> Option<()> {
+        node.logins().reset();
+        Some(())
+    }
+
+    /// Resets the samples from which rates are computed.
+    pub(crate) struct ForgetSamples;
+    fn answer(&self, node: &Node) -> Option<()> {
+        node.admin().sample_resets().fetch_add(1, Ordering::Relaxed);
+        Some(())
+    }
+
+    /// Renews a message watch, and fetches the node's new events.
+    pub(crate) struct Trace(pub TracePoll);
+    fn answer(&self, node: &Node) -> Option<NodeEvents> {
+        Some(self.0.execute(node))
+    }
+
+    /// A request to the node's trace files. The answer is its result or an error text.
+    pub(crate) struct Traces(pub TraceRequest);
+    fn answer(&self, node: &Node) -> Option<Result<Value, String>> {
+        let api = node.extension::<ApiSlot>().get()?;
+        Some(leveret_management::Traces::answer(&api, self.0.clone()))
     }
 }

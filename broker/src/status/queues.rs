@@ -2,17 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_management::{Cursors, GroupChanges, Reach, SampledFigures};
+use leveret_management::{Cursors, GroupChanges, SampledFigures};
+use leveret_node::query::LIST_TIMEOUT;
 use leveret_node::{ChangedViews, Node};
 use leveret_queue::{Cursor, QueueView};
-use leveret_stats::wire::SentQueue;
 use leveret_stats::{
     MessageStats, QueueParts, QueueReport, QueueSelection, ReportsByQueue, SoleConsumer, pid,
 };
 use leveret_topology::QueueId;
 
-use super::queries::{ask_all, gather};
-use super::query::StatusQuery;
+use super::query::{QueueMeasurements, QueueRows, SoleConsumers};
 
 /// The reports of the selected queues whose leaders answer, with at least these parts.
 pub(crate) fn reports(node: &Node, which: QueueSelection<'_>, parts: QueueParts) -> ReportsByQueue {
@@ -54,9 +53,7 @@ fn add<T>(
 /// The reports of these queues, with their measurements and ages. Returns `None` if a queue that
 /// still exists has none: only the query for all queues waits for a new leader.
 fn page(node: &Node, ids: &[u64]) -> Option<ReportsByQueue> {
-    let query = StatusQuery::QueueRows(ids.to_vec());
-    let others = gather::<SentQueue>(node, Reach::Everywhere, &query, Vec::new());
-    let reports = own_page(node, ids).chain(others.into_iter().map(QueueReport::from));
+    let reports = node.ask_all(&QueueRows(ids.to_vec())).values().flatten();
     let all: ReportsByQueue = reports
         .map(|report| (report.id, Box::new(report)))
         .collect();
@@ -70,12 +67,13 @@ fn page(node: &Node, ids: &[u64]) -> Option<ReportsByQueue> {
 }
 
 /// The part of [`page`] that this node leads.
-pub(crate) fn own_page(node: &Node, ids: &[u64]) -> impl Iterator<Item = QueueReport> + use<> {
+pub(super) fn own_page(node: &Node, ids: &[u64]) -> Vec<QueueReport> {
     let rows = node.queue_reports().rows(ids).into_iter();
     rows.map(|(view, measured, oldest_age_ms)| QueueReport {
         oldest_age_ms,
         ..report(&view, Some(measured))
     })
+    .collect()
 }
 
 /// The reports with their counts, and with their measurements if `is_measured`.
@@ -98,10 +96,8 @@ fn counted(node: &Node, which: QueueSelection<'_>, is_measured: bool) -> Reports
             QueueSelection::All | QueueSelection::Page(_) => false,
         };
         if !is_complete {
-            let query = StatusQuery::QueueMeasurements(only);
-            let others: Vec<(u64, Box<QueueReport>)> =
-                gather(node, Reach::Everywhere, &query, Vec::new());
-            measured.extend(others);
+            let asked = node.nodes().send_to_peers(&QueueMeasurements(only));
+            measured.extend(asked.wait(LIST_TIMEOUT).concat());
         }
     }
     let mut all = ReportsByQueue::default();
@@ -199,13 +195,11 @@ fn sole_consumers(node: &Node, all: &ReportsByQueue) -> Vec<(u64, SoleConsumer)>
     if queues.is_empty() {
         return Vec::new();
     }
-    let own = own_sole_consumers(node, &queues);
-    let query = StatusQuery::SoleConsumers(queues);
-    gather(node, Reach::Everywhere, &query, own)
+    node.ask_all(&SoleConsumers(queues)).concat()
 }
 
 /// The part of [`sole_consumers`] that is connected to this node.
-pub(crate) fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u64, SoleConsumer)> {
+pub(super) fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u64, SoleConsumer)> {
     let connections = node.connections().channels();
     let view_of = node.admin().overview().consumer_views();
     let mut found = Vec::new();
@@ -229,16 +223,8 @@ pub(crate) fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u6
     found
 }
 
-/// The changes of each group whose leader answers.
-pub(crate) fn changes(node: &Node, cursors: Cursors) -> BTreeMap<u32, GroupChanges> {
-    let mut groups = own_changes(node, &cursors);
-    let answers = ask_all::<BTreeMap<u32, GroupChanges>>(node, &StatusQuery::QueueChanges(cursors));
-    groups.extend(answers.into_iter().flat_map(|(_, groups)| groups));
-    groups
-}
-
 /// The changes of the groups that this node serves.
-pub(crate) fn own_changes(node: &Node, cursors: &Cursors) -> BTreeMap<u32, GroupChanges> {
+pub(super) fn own_changes(node: &Node, cursors: &Cursors) -> BTreeMap<u32, GroupChanges> {
     let cursor_of = |group| {
         let (table, round) = cursors.get(&group).copied().unwrap_or_default();
         Cursor { table, round }

@@ -6,10 +6,26 @@ use leveret_host::machine::process_memory;
 use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node};
 use leveret_stats::{
-    AlarmReport, Cell, ChannelReport, ChannelTotals, Channels, Churn, ConsumerReport, Flow,
-    Histogram, ListenerReport, MessageStats, NodeReport, Window, idle_since,
+    AlarmReport, Cell, ChannelReport, ChannelTotals, Channels, Churn, ConnectionReport,
+    ConsumerReport, Flow, Histogram, ListenerReport, MessageStats, NodeReport, Samples, Window,
+    idle_since,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
+
+/// This node's connections, with time series for those that `samples` names. The reports are built
+/// as they are taken.
+pub(crate) fn connections(
+    node: &Node,
+    samples: Option<Samples>,
+) -> impl Iterator<Item = ConnectionReport> {
+    node.connections().sorted().into_iter().map(move |info| {
+        let wanted = samples
+            .as_ref()
+            .filter(|samples| samples.of.contains(&info.name));
+        let window = wanted.map(|samples| samples.window);
+        node.base().connection_report(&info, window)
+    })
+}
 
 /// This node's channels that match `which`, with their consumers.
 pub(crate) fn channels(

@@ -10,8 +10,8 @@ use leveret_node::{Node, StreamClients};
 use leveret_stats::{StreamConsumerReport, StreamPublisherReport, StreamTrackingReport};
 use leveret_topology::{QueueId, QueueInfo};
 
-use super::queries::gather;
-use super::query::StatusQuery;
+use super::queries::rows;
+use super::query::{StreamConsumers, StreamPublishers};
 
 /// The time that a listing or a scrape waits for the streams' leaders. A lag is unknown after it.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,24 +26,14 @@ pub(crate) fn own(node: &Node) -> StreamClients<'_> {
 
 /// The publishers, in the same order on every node.
 pub(crate) fn publishers(node: &Node, reach: Reach) -> Vec<StreamPublisherReport> {
-    let mut all = gather(
-        node,
-        reach,
-        &StatusQuery::StreamPublishers,
-        own(node).publishers(),
-    );
+    let mut all = rows(node, reach, &StreamPublishers);
     all.sort_by_key(|publisher| publisher.endpoint.connection);
     all
 }
 
 /// The consumers without their lag, in the same order on every node.
 pub(crate) fn consumers(node: &Node, reach: Reach) -> Vec<StreamConsumerReport> {
-    let mut all = gather(
-        node,
-        reach,
-        &StatusQuery::StreamConsumers,
-        own(node).consumers(),
-    );
+    let mut all = rows(node, reach, &StreamConsumers);
     all.sort_by_key(|consumer| consumer.endpoint.connection);
     all
 }

@@ -102,7 +102,7 @@ pub use queues::vhost_bytes::VhostBytes;
 pub use queues::x_death::Dying;
 pub use recovery::local_damage;
 pub use replicas::group_majorities::risk::name_queues;
-pub use replicas::rpc::{AdminRequest, NodeQuery};
+pub use replicas::rpc::query;
 pub use session::in_flight::InFlightBudget;
 pub use session::originals::fit_properties;
 pub use session::renewal::RenewalError;
@@ -119,7 +119,8 @@ pub use tools::definitions::{Definitions, ImportError, Imported, announce_defaul
 pub use tools::event_exchange::{EventExchange, LogSink};
 pub use tools::{backup, messages};
 pub use wiring::node::Node;
-pub use wiring::node::admin_handler::{AdminHandler, external_commands};
+pub use wiring::node::admin_handler::{AdminHandler, RunCommand, external_commands};
+pub use wiring::node::query_table;
 pub use wiring::{cluster_node, trace};
 
 pub(crate) use base::{DISK_FULL, default_name};

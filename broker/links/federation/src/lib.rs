@@ -23,5 +23,5 @@ mod status;
 mod supervisor;
 mod upstream;
 
-pub use status::{all_drops, all_links, answer_request, local_links, restart_link};
+pub use status::{HANDLERS, all_drops, all_links, local_links, restart_link};
 pub use supervisor::supervise;

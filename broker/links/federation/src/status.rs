@@ -4,40 +4,39 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use leveret_node::Node;
+use leveret_node::query_table::Handler;
 use leveret_stats::LinkReport;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use crate::supervisor::Links;
 
-/// A request to a peer, in JSON. The variant names are part of the wire format.
-#[derive(Serialize, Deserialize)]
-enum Request {
-    /// Returns a list of [`LinkReport`].
-    FederationLinks,
-    /// Returns the number of dropped messages by link id.
-    FederationDrops,
-    /// Restarts the link with this id, if it is in this virtual host. Returns whether the node runs
-    /// it.
-    RestartFederationLink(String, Option<String>),
+leveret_node::queries! {
+    /// The links that run on the node.
+    struct FederationLinks;
+    fn answer(&self, node: &Node) -> Option<Vec<LinkReport>> {
+        Some(local_links(node))
+    }
+
+    /// The number of dropped messages by link id.
+    struct FederationDrops;
+    fn answer(&self, node: &Node) -> Option<BTreeMap<String, u64>> {
+        let links = node.extension::<Links>().0.lock();
+        let drops = links.iter().map(|link| {
+            (link.report.lock().id.clone(), link.dropped.load(Ordering::Relaxed))
+        });
+        Some(drops.collect())
+    }
+
+    /// Restarts the link with this id, if it is in this virtual host. Says whether the node runs it.
+    struct RestartFederationLink(String, Option<String>);
+    fn answer(&self, node: &Node) -> Option<bool> {
+        Some(restart_local(node, &self.0, self.1.as_deref()))
+    }
 }
 
-/// Answers a peer's request. Returns `None` if it is not about federation.
-pub fn answer_request(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
-    let answer = match serde_json::from_slice(request).ok()? {
-        Request::FederationLinks => serde_json::to_vec(&local_links(node)),
-        Request::FederationDrops => serde_json::to_vec(&local_drops(node)),
-        Request::RestartFederationLink(id, vhost) => {
-            serde_json::to_vec(&restart_local(node, &id, vhost.as_deref()))
-        }
-    };
-    answer.ok()
-}
-
-fn ask_peers<T: DeserializeOwned>(node: &Node, request: &Request) -> Vec<T> {
-    let answers = node.admin().peers().query_all(request);
-    answers.into_iter().map(|(_, answer)| answer).collect()
-}
+/// This crate's rows of the table of queries.
+pub const HANDLERS: &[Handler] = leveret_node::handlers! {
+    EndQuery, |node| node => [FederationLinks, FederationDrops, RestartFederationLink];
+};
 
 /// The links that run on this node.
 pub fn local_links(node: &Node) -> Vec<LinkReport> {
@@ -50,32 +49,14 @@ pub fn local_links(node: &Node) -> Vec<LinkReport> {
 
 /// The links of all nodes that answer, sorted. Blocks.
 pub fn all_links(node: &Node) -> Vec<LinkReport> {
-    let mut links = local_links(node);
-    let others: Vec<Vec<LinkReport>> = ask_peers(node, &Request::FederationLinks);
-    links.extend(others.into_iter().flatten());
+    let mut links = node.ask_all(&FederationLinks).concat();
     links.sort_by(|a, b| (&a.vhost, &a.name, &a.upstream).cmp(&(&b.vhost, &b.name, &b.upstream)));
     links
 }
 
-fn local_drops(node: &Node) -> BTreeMap<String, u64> {
-    let links = node.extension::<Links>().0.lock();
-    links
-        .iter()
-        .map(|link| {
-            (
-                link.report.lock().id.clone(),
-                link.dropped.load(Ordering::Relaxed),
-            )
-        })
-        .collect()
-}
-
 /// The number of unroutable messages that each link has dropped, by its id. Blocks.
 pub fn all_drops(node: &Node) -> BTreeMap<String, u64> {
-    let mut drops = local_drops(node);
-    let others: Vec<BTreeMap<String, u64>> = ask_peers(node, &Request::FederationDrops);
-    drops.extend(others.into_iter().flatten());
-    drops
+    node.ask_all(&FederationDrops).concat()
 }
 
 fn restart_local(node: &Node, id: &str, vhost: Option<&str>) -> bool {
@@ -93,31 +74,22 @@ fn restart_local(node: &Node, id: &str, vhost: Option<&str>) -> bool {
 /// Makes a link reconnect. `vhost` restricts the search. Returns false if no node that answers runs
 /// the link. Blocks.
 pub fn restart_link(node: &Node, id: &str, vhost: Option<&str>) -> bool {
-    let request = Request::RestartFederationLink(id.to_owned(), vhost.map(str::to_owned));
-    restart_local(node, id, vhost) || ask_peers(node, &request).contains(&true)
+    node.ask_any(&RestartFederationLink(
+        id.to_owned(),
+        vhost.map(str::to_owned),
+    ))
 }
 
 #[cfg(test)]
 mod tests {
+    use leveret_node::query::assert_released as pin;
+
     use super::*;
 
-    /// The JSON was printed by the enums of f5272a5a, for the same values.
     #[test]
-    fn requests_have_the_bytes_of_release_0_4_0() {
-        let samples = [
-            Request::FederationLinks,
-            Request::FederationDrops,
-            Request::RestartFederationLink("a1".into(), Some("/".into())),
-        ];
-        for sample in samples {
-            let released = match sample {
-                Request::FederationLinks => r#""FederationLinks""#,
-                Request::FederationDrops => r#""FederationDrops""#,
-                Request::RestartFederationLink(..) => r#"{"RestartFederationLink":["a1","/"]}"#,
-            };
-            assert_eq!(serde_json::to_string(&sample).unwrap(), released);
-            let decoded: Request = serde_json::from_str(released).unwrap();
-            assert_eq!(serde_json::to_string(&decoded).unwrap(), released);
-        }
+    fn queries_have_the_bytes_of_release_0_7_0() {
+        pin::<FederationLinks>(4, r#""FederationLinks""#);
+        pin::<FederationDrops>(4, r#""FederationDrops""#);
+        pin::<RestartFederationLink>(4, r#"{"RestartFederationLink":["a1","/"]}"#);
     }
 }

@@ -9,13 +9,13 @@ use leveret_topology::OwnerId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Counted, Flow};
+use crate::{Counted, Flow, is_default};
 
-/// The client properties that are reserved for [`SentConnection`](crate::wire::SentConnection).
+/// The client properties that are reserved for [version 10](crate::version_10::SentConnection).
 pub(crate) const PROTOCOL_PROPERTY: &str = "x-leveret-amqp-codec";
 pub(crate) const DETAILS_PROPERTY: &str = "x-leveret-details";
 
-/// A connection. It travels between nodes as a [`SentConnection`](crate::wire::SentConnection).
+/// A connection.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ConnectionReport {
     /// The connection's id.
@@ -62,16 +62,16 @@ pub struct ConnectionReport {
     /// When it was opened, milliseconds since 1970.
     pub connected_at_ms: u64,
     /// The protocol and its version, as the HTTP API shows them.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: Cow<'static, str>,
     /// Bytes of deliveries that wait for the socket.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub pending_bytes: u64,
     /// Facts of the handshakes under the names of RabbitMQ's fields, such as `ssl_cipher`.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub facts: BTreeMap<String, String>,
     /// The connection has no socket, because its client runs in the node, as a shovel does.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub is_in_process: bool,
 }
 

@@ -29,8 +29,8 @@ mod series;
 mod space;
 mod streams;
 mod stuck;
+pub mod version_10;
 mod versions;
-pub mod wire;
 
 pub use account::AccountReport;
 pub use activity::{
@@ -69,3 +69,7 @@ pub use streams::{
 };
 pub use stuck::StuckReport;
 pub use versions::{NodeVersion, VersionReport};
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

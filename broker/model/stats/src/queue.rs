@@ -4,8 +4,7 @@ use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
-use crate::wire::is_default;
-use crate::{MessageStats, RetryReport, StuckReport};
+use crate::{MessageStats, RetryReport, StuckReport, is_default};
 
 /// Selects queues for a report.
 #[derive(Clone, Copy)]
@@ -50,42 +49,42 @@ pub type ReportsByQueue = FxHashMap<u64, Box<QueueReport>>;
 
 /// The statistics of a queue, from its leader.
 ///
-/// Its JSON has only the measurements. The other parts travel between nodes in forms of their own.
+/// Its JSON lacks the sole consumer and the messages that are held back, which have their own queries.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueReport {
     /// The queue's id.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub id: u64,
     /// Messages ready for delivery.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub ready: u64,
     /// Messages delivered and not acknowledged.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub unacked: u64,
     /// Body bytes of the ready messages.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub ready_bytes: u64,
     /// Body bytes of the unacknowledged messages.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub unacked_bytes: u64,
     /// Messages whose bodies are in memory.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub hot: u64,
     /// Messages that are in the journal.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub journaled: u64,
     /// Consumers.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub consumers: u32,
     /// The queue's message counters.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub stats: MessageStats,
     /// Messages that expired.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub expired: u64,
     /// Messages that were dropped for a length limit.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub dropped: u64,
 
     /// The leader gave no measurements, so those that follow from the counts are estimates.
@@ -145,7 +144,7 @@ pub struct QueueReport {
     #[serde(skip)]
     pub stuck: Option<StuckReport>,
     /// The age of the oldest message in milliseconds.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "is_default")]
     pub oldest_age_ms: Option<u64>,
 }
 

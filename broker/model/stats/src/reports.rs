@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use crate::counters::{Churn, MessageStats};
 use crate::fields::{Cell, pid};
+use crate::is_default;
 use crate::series::{Counted, Window};
-use crate::wire::is_default;
 
 /// An object that has had no work for this long is shown as idle.
 const IDLE_MS: u64 = 1000;
@@ -88,7 +88,7 @@ pub enum Flow {
 /// Counters by name, with the names of [`MessageStats`].
 pub type Numbers = Vec<(Cow<'static, str>, Counted)>;
 
-/// A channel. It travels between nodes as a [`SentChannel`](crate::wire::SentChannel).
+/// A channel.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ChannelReport {
     /// The channel number.
@@ -136,10 +136,10 @@ pub struct ChannelReport {
     /// Delivery counters per queue: id, name and counters.
     pub deliveries: Vec<(u64, String, Numbers)>,
     /// When the channel last moved a message, in milliseconds since 1970, if it is idle.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub idle_since_ms: Option<u64>,
     /// The state of an AMQP 1.0 session and its links, under the names of RabbitMQ's fields.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub session: Option<Value>,
     /// Its connection's id. Not sent to other nodes.
     #[serde(skip)]
@@ -176,6 +176,21 @@ pub struct ChannelTotals {
     pub prefetch: (u64, u64),
 }
 
+/// Sends a cell as its plain JSON.
+mod plain_json {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::Cell;
+
+    pub fn serialize<S: Serializer>(cell: &Option<Cell>, out: S) -> Result<S::Ok, S::Error> {
+        cell.clone().map(Cell::into_json).serialize(out)
+    }
+
+    pub fn deserialize<'a, D: Deserializer<'a>>(input: D) -> Result<Option<Cell>, D::Error> {
+        Ok(Option::deserialize(input)?.map(Cell::Json))
+    }
+}
+
 /// A consumer.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ConsumerReport {
@@ -196,7 +211,7 @@ pub struct ConsumerReport {
     /// `x-priority`.
     pub priority: i32,
     /// Its arguments, if it has any: a table on its own node, and plain JSON on the others.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "plain_json")]
     pub arguments: Option<Cell>,
 }
 
@@ -303,8 +318,7 @@ pub struct Histogram {
     pub sum: f64,
 }
 
-/// A node. The fields from `disk_reads` on answer a query of their own, and are empty without it:
-/// see [`NodeRest`](crate::wire::NodeRest).
+/// A node. The fields from `disk_reads` on are empty unless the query has asked for them.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The node's name.

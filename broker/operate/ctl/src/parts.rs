@@ -9,9 +9,7 @@
 //! cursor    := 0 u8, id u64                  also the request for the next part
 //! ```
 
-use serde::Deserialize;
-
-use crate::protocol::Request;
+use serde::{Deserialize, Serialize};
 
 /// Names the rest of a reply. JSON never contains its first byte.
 pub type Cursor = [u8; 9];
@@ -37,7 +35,7 @@ pub fn split(bytes: &[u8]) -> (Option<Cursor>, &[u8]) {
 }
 
 /// Encodes a request whose reply may come in parts.
-pub fn offer(request: &Request) -> Vec<u8> {
+pub fn offer(request: &impl Serialize) -> Vec<u8> {
     let mut json = serde_json::json!(request);
     json["takes_parts"] = true.into();
     json.to_string().into_bytes()

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 /// A request for the traces of one node.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum TraceRequest {
     /// Lists the running traces, optionally of one virtual host.
     List(Option<String>),

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use leveret_ctl::long_output::write_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::Reach;
+use leveret_node::query::{Query, REQUEST_TIMEOUT};
 use leveret_node::{ConnectionInfo, Node};
 use leveret_stats::{Channels, ConnectionReport, ListedConsumer};
 use leveret_topology::QueueId;
 use serde_json::{Value, json};
 
 use super::listing::{cell_of, columns, connection_of, stream};
-use super::{Handled, Result, arg};
-use crate::status::queries::{self, close_local};
+use super::version_10::ClosedCount;
+use super::{Handled, Result, arg, reply_timeout};
+use crate::status::queries::close_local;
 use crate::status::{report, streams};
 
 /// `list_connections`, and `list_PROTOCOL_connections`.
@@ -52,7 +53,7 @@ pub fn list(node: &Node, request: &Request) -> Result {
         let row = |connection: ConnectionReport| {
             Vec::from_iter(columns.iter().map(|column| cell(&connection, column)))
         };
-        let all = queries::connections(node, Reach::Here, None);
+        let all = report::connections(node, None);
         write_rows(out, &columns, all.filter(is_wanted).map(row))
     }))
 }
@@ -101,26 +102,74 @@ pub fn close(node: &Node, request: &Request) -> Result {
 }
 
 /// The value of `--per-connection-delay`.
-pub(super) fn close_delay(request: &Request) -> Duration {
+fn close_delay(request: &Request) -> Duration {
     let delay_ms = request
         .option("per-connection-delay")
         .and_then(|ms| ms.parse().ok());
     Duration::from_millis(delay_ms.unwrap_or(0))
 }
 
+/// The value of `--limit`. As in RabbitMQ, 0 means no limit.
+fn close_limit(request: &Request) -> Option<usize> {
+    request
+        .option("limit")?
+        .parse()
+        .ok()
+        .filter(|limit| *limit > 0)
+}
+
+leveret_node::queries! {
+    /// Runs `close_all_connections` on the node's own connections, and counts them.
+    pub(crate) struct CloseAll(pub Request);
+    fn answer(&self, node: &Node) -> Option<usize> as ClosedCount {
+        close_all_here(node, &self.0)
+    }
+}
+
+pub(super) fn closed(count: usize) -> Output {
+    Output::Value(format!("Closed {count} connections"))
+}
+
+/// With a limit or a delay, the nodes close their connections one after another.
 pub fn close_all(node: &Node, request: &Request) -> Result {
+    /// How long one peer may take to close its connections in its turn.
+    const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+    /// That time with `--per-connection-delay`, if `--timeout` is absent.
+    const PACED_TIMEOUT: Duration = Duration::from_secs(300);
+    arg(request, 0)?;
+    let nodes = node.nodes();
+    let mut query = CloseAll(request.clone());
+    let timeout = match (close_limit(request), close_delay(request)) {
+        (None, Duration::ZERO) => {
+            let counts = nodes.ask_all(node, &query, REQUEST_TIMEOUT);
+            return Ok(closed(counts.values().sum()).into());
+        }
+        (Some(_), Duration::ZERO) => PEER_TIMEOUT,
+        _ => reply_timeout(request).unwrap_or(PACED_TIMEOUT),
+    };
+    let limit = close_limit(request).unwrap_or(usize::MAX);
+    let mut count = query.answer(node).unwrap_or(0);
+    let members = Vec::from_iter(node.topology().nodes().map(|member| member.id));
+    for peer in members.into_iter().filter(|id| *id != nodes.own_id()) {
+        let left @ 1.. = limit.saturating_sub(count) else {
+            break;
+        };
+        query.0.options.insert("limit".to_owned(), left.to_string());
+        count += nodes.ask_peer(peer, &query, timeout).unwrap_or(0);
+    }
+    Ok(closed(count).into())
+}
+
+fn close_all_here(node: &Node, request: &Request) -> Option<usize> {
     /// How often a delay checks whether the node still serves clients.
     const STOP_POLL: Duration = Duration::from_millis(100);
-    let limit = request.option("limit").and_then(|n| n.parse().ok());
-    // As in RabbitMQ, 0 means no limit.
-    let limit = limit.filter(|n| *n > 0).unwrap_or(usize::MAX);
     let all_vhosts = request.flag("global");
     let wanted = node
         .connections()
         .sorted()
         .into_iter()
         .filter(|c| all_vhosts || *c.vhost == *request.vhost())
-        .take(limit);
+        .take(close_limit(request).unwrap_or(usize::MAX));
     let delay = close_delay(request);
     let paced = wanted.enumerate().map(|(earlier, connection)| {
         let mut left = if earlier == 0 { Duration::ZERO } else { delay };
@@ -130,8 +179,7 @@ pub fn close_all(node: &Node, request: &Request) -> Result {
         }
         connection
     });
-    let closed = close_each(node, paced, arg(request, 0)?);
-    Ok(Output::Value(format!("Closed {closed} connections")).into())
+    Some(close_each(node, paced, request.args.first()?))
 }
 
 pub fn close_all_of_user(node: &Node, request: &Request) -> Result {

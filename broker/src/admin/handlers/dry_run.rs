@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::Reach;
 use leveret_node::admin::{AdminError, StopRisk};
 use leveret_node::{DryRun, Extent, Node, QueueLoss, check_delete};
 use leveret_stats::Channels;
@@ -11,7 +10,7 @@ use leveret_topology::QueueId;
 use serde_json::{Value, json};
 
 use super::{Result, arg, cluster, expect_vhost, failure, queues};
-use crate::status::queries;
+use crate::status::query;
 
 /// `dry_run COMMAND ARGUMENT...`, which the client sends for `COMMAND --dry-run`.
 pub fn run(node: &Node, request: &Request) -> Result {
@@ -92,7 +91,7 @@ fn disconnected_node<'a>(node: &'a Node, command: &'a Request) -> Result<Option<
 /// The auto-delete queues that have messages, and all their consumers on the named node.
 fn auto_deleted(node: &Node, name: &str) -> Vec<QueueLoss> {
     let mut is_abandoned = BTreeMap::new();
-    for channel in queries::channels(node, Reach::Everywhere, Channels::All, None) {
+    for channel in node.ask_all(&query::Channels(Channels::All, None)).concat() {
         for consumer in &channel.consumers {
             *is_abandoned
                 .entry(QueueId(consumer.queue_id))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leveret_cluster::METADATA_GROUP;
 use leveret_ctl::protocol::{Answer, Failure, Output, Request, exit};
-use leveret_node::{AdminRequest, Node};
+use leveret_node::{Node, RunCommand};
 use leveret_topology::Pattern;
 use serde_json::json;
 
@@ -82,12 +82,9 @@ fn run_step(node: &Node, request: &Request, step: &str, on_node: &str) -> Result
     if on_node == node.name() {
         return transfer(node, &part).map(drop);
     }
-    let (peers, json) = (
-        node.admin().peers(),
-        serde_json::to_vec(&part).unwrap_or_default(),
-    );
-    let peer = peers.find(|name| name == on_node);
-    let answer = peer.and_then(|id| peers.call(id, AdminRequest::Command(&json), STEP_TIMEOUT));
+    let command = RunCommand(serde_json::to_vec(&part).unwrap_or_default().into());
+    let peer = node.admin().peers().find(|name| name == on_node);
+    let answer = peer.and_then(|id| node.nodes().ask_peer(id, &command, STEP_TIMEOUT));
     match answer.and_then(|bytes| serde_json::from_slice::<Answer>(&bytes).ok()) {
         Some(Answer::Ok(_)) => Ok(()),
         Some(Answer::Error(failure)) => Err(failure),

@@ -13,7 +13,7 @@ mod check_mirrors;
 mod checks;
 mod cluster;
 pub(crate) mod cluster_wide;
-mod connections;
+pub(super) mod connections;
 mod damage;
 mod definitions;
 mod diagnostics;
@@ -49,6 +49,7 @@ mod tls;
 mod tracing;
 pub(super) mod upgrade;
 mod users;
+pub(super) mod version_10;
 mod vhosts;
 
 use std::io::{self, Write};

@@ -1,37 +1,34 @@
-//! Adds the disk counters and the settings to the reports of nodes. They cost a second query.
-
-use std::collections::BTreeMap;
+//! Adds the disk counters and the settings to the reports of nodes.
 
 use leveret_config::Protocol;
 use leveret_host::{Activity, threads};
 use leveret_node::Node;
+use leveret_node::query::Form;
 use leveret_stats::NodeReport;
-use leveret_stats::wire::NodeRest;
 
-use crate::status::queries::{self, ask_all};
-use crate::status::query::StatusQuery;
+use crate::status::{queries, report};
 
-/// The reports of all nodes, with what [`add`] gives. A node that answers only the first query
-/// counts as unreachable.
-pub(crate) fn nodes(node: &Node, is_full: bool) -> Vec<NodeReport> {
-    let mut all = queries::nodes(node);
-    let answers = ask_all::<(String, NodeRest)>(node, &StatusQuery::NodeRest { is_full });
-    let mut answers: BTreeMap<_, _> = answers.into_iter().map(|(_, named)| named).collect();
-    for report in all.iter_mut().filter(|report| report.running) {
-        if report.name == node.name() {
-            add(node, report, is_full);
-            continue;
-        }
-        let answer = answers.remove(&report.name);
-        let whole = answer.and_then(|rest| rest.complete(report));
-        *report = whole.unwrap_or_else(|| NodeReport {
-            name: report.name.clone(),
-            silent: true,
-            maintenance: report.maintenance,
-            ..NodeReport::default()
-        });
+leveret_node::queries! {
+    /// The node's report, with what [`add`] gives.
+    pub(crate) struct WholeNode { is_full: bool }
+    fn answer(&self, node: &Node) -> Option<NodeReport> {
+        Some(whole(node, self.is_full))
     }
-    all
+}
+
+/// The reports of all nodes, with what [`add`] gives.
+pub(crate) fn nodes(node: &Node, is_full: bool) -> Vec<NodeReport> {
+    match node.nodes().form() {
+        Form::Named => queries::with_absent_nodes(node, node.ask_all(&WholeNode { is_full })),
+        Form::Version10 => super::version_10::nodes(node, is_full),
+    }
+}
+
+/// This node's report, with what [`add`] gives.
+pub(crate) fn whole(node: &Node, is_full: bool) -> NodeReport {
+    let mut report = report::own(node);
+    add(node, &mut report, is_full);
+    report
 }
 
 /// A report with only what [`add`] gives.
@@ -42,7 +39,7 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeReport {
 }
 
 /// Adds this node's disk counters to a report, and its settings if `is_full`.
-pub(crate) fn add(node: &Node, report: &mut NodeReport, is_full: bool) {
+pub(super) fn add(node: &Node, report: &mut NodeReport, is_full: bool) {
     (report.disk_reads, report.disk_writes) = node.queue_reports().disk_messages();
     let syncs = node.store().journal().stats().sync_us;
     (report.syncs, report.sync_us) = (syncs.count(), syncs.sum);

@@ -1,14 +1,14 @@
 //! Shovel commands, in the wording of RabbitMQ's shovel plugin.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::{OperationError, Reach};
+use leveret_management::OperationError;
 use leveret_node::Node;
 use serde_json::json;
 
 use super::operations::{changed, operations};
 use super::{Result, arg, rows};
 use crate::shovels::COMPONENT;
-use crate::status::queries;
+use crate::status::query;
 
 const COLUMNS: &[&str] = &[
     "name",
@@ -24,7 +24,7 @@ const COLUMNS: &[&str] = &[
 
 /// `shovel_status`: lists the shovels of all nodes. RabbitMQ lists those of one node.
 pub fn status(node: &Node) -> Result {
-    let mut all = queries::shovels(node, Reach::Everywhere);
+    let mut all = node.ask_all(&query::Shovels).concat();
     all.sort_unstable_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     let row = |shovel: leveret_stats::ShovelReport| {
         vec![
@@ -71,7 +71,10 @@ pub fn delete(node: &Node, request: &Request) -> Result {
 
 pub fn restart(node: &Node, request: &Request) -> Result {
     let vhost = request.vhost();
-    if queries::restart_shovel(node, vhost, arg(request, 0)?) {
+    if node.ask_any(&query::RestartShovel(
+        vhost.to_owned(),
+        arg(request, 0)?.to_owned(),
+    )) {
         Ok(Output::Done.into())
     } else {
         Err(not_found(node, vhost))

@@ -6,14 +6,12 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::trace::TracePoll;
 use leveret_topology::{NodeInfo, QueueId};
-use leveret_trace::timeline::NodeEvents;
 use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
 use serde_json::{Map, Value, json};
 
 use super::operations::{find_vhost, worded};
 use super::{Result, expect_vhost};
-use crate::status::queries::ask_all;
-use crate::status::query::StatusQuery;
+use crate::status::query::Trace;
 
 /// Turns the firehose of a virtual host on or off.
 pub fn switch(node: &Node, request: &Request, on: bool) -> Result {
@@ -50,17 +48,15 @@ pub fn poll(node: &Node, request: &Request) -> Result {
     let after = request.option("after").unwrap_or("{}");
     let after: BTreeMap<String, u64> = serde_json::from_str(after)
         .map_err(|_| Failure::new(exit::DATA_ERROR, "--after: not a JSON object of numbers"))?;
-    let look = TracePoll { asked, after };
-    let own = look.execute(node);
-    let others = ask_all::<NodeEvents>(node, &StatusQuery::Trace(look));
-    let is_silent = |info: &&NodeInfo| *info.name != *node.name() && !others.contains_key(&info.id);
+    let answers = node.ask_all(&Trace(TracePoll { asked, after }));
+    let has_answered = |id| answers.0.iter().any(|(answering, _)| *answering == id);
+    let is_silent = |info: &&NodeInfo| *info.name != *node.name() && !has_answered(info.id);
     let silent: Vec<String> = {
         let topology = node.topology();
         let silent = topology.nodes().filter(is_silent);
         silent.map(|info| info.name.to_string()).collect()
     };
-    let others = others.into_iter().map(|(_, events)| events);
-    let seen: Vec<_> = std::iter::once(own).chain(others).collect();
+    let seen = Vec::from_iter(answers.values());
     let mut ids = BTreeSet::new();
     for event in seen.iter().flat_map(|seen| &seen.page.events) {
         ids.extend(event.what.place().map(|(queue, _)| queue));

@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 
 use super::Peers;
 use crate::queues::GroupHandle;
-use crate::replicas::rpc::NodeQuery;
+use crate::replicas::rpc::query::{LIST_TIMEOUT, Query};
 use crate::{Base, Queues};
 
 /// The message accounts of this node and of its cluster.
@@ -22,6 +22,20 @@ pub struct Accounts {
     base: Arc<Base>,
     queues: Arc<Queues>,
     peers: Arc<Peers>,
+}
+
+crate::queries! {
+    /// The node's total.
+    pub(crate) struct TotalAccount;
+    fn answer(&self, accounts: &Accounts) -> Option<AccountReport> {
+        Some(accounts.node_total())
+    }
+
+    /// The node's account of one queue.
+    pub(crate) struct QueueAccount(GroupId, QueueId);
+    fn answer(&self, accounts: &Accounts) -> Option<AccountReport> {
+        Some(accounts.node_queue(self.0, self.1))
+    }
 }
 
 impl Accounts {
@@ -86,27 +100,23 @@ impl Accounts {
 
     /// The total of the nodes that answer.
     pub fn cluster_total(&self) -> AccountReport {
-        self.gather(&NodeQuery::TotalAccount, || self.node_total())
+        self.sum(&TotalAccount)
     }
 
     /// A queue's account on the nodes that answer.
     pub fn cluster_queue(&self, queue: &QueueInfo) -> AccountReport {
-        let (group, id) = (queue.group, queue.id.0);
-        self.gather(&NodeQuery::QueueAccount(group, id), || {
-            self.node_queue(group, id)
-        })
+        self.sum(&QueueAccount(queue.group, queue.id.0))
     }
 
-    fn gather(&self, query: &NodeQuery, own: impl FnOnce() -> AccountReport) -> AccountReport {
-        let mut sum = own();
-        for account in self.peers.query_all(query).values() {
-            sum.add(account);
-        }
+    fn sum(&self, query: &impl Query<Part = Self, Answer = AccountReport>) -> AccountReport {
+        let mut sum = AccountReport::default();
+        let answers = self.peers.nodes().ask_all(self, query, LIST_TIMEOUT);
+        answers.values().for_each(|account| sum.add(&account));
         sum
     }
 
     /// This node's account of one queue.
-    pub(crate) fn node_queue(&self, group: GroupId, id: QueueId) -> AccountReport {
+    fn node_queue(&self, group: GroupId, id: QueueId) -> AccountReport {
         let account = self
             .queues
             .group_handle(group)

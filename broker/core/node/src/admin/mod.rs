@@ -2,13 +2,13 @@
 //! member, so the CLI and the HTTP API need not tell them apart.
 //!
 //! [`Admin`] runs the procedures that span several parts. [`Overview`] reads this node's view of the
-//! cluster, and [`Peers`] asks the other nodes. A method that changes something or asks a peer
+//! cluster, and [`Peers`] names the other nodes. A method that changes something or asks a peer
 //! blocks, and must not run on a runtime thread.
 //!
 //! This folder may use `membership` and the later rows of the table in `lib.rs`.
 
-mod accounts;
-mod audit;
+pub(crate) mod accounts;
+pub(crate) mod audit;
 pub(crate) mod dry_run;
 mod error;
 mod groups;
@@ -16,7 +16,7 @@ mod leaders;
 mod listeners;
 mod membership;
 pub(crate) mod moves;
-mod old_passwords;
+pub(crate) mod old_passwords;
 mod overview;
 pub(crate) mod peers;
 pub(crate) mod policy_preview;

@@ -2,12 +2,19 @@
 
 use std::sync::atomic::Ordering;
 
-use leveret_bytes::ClusterFeature;
 use leveret_stats::OldPasswordClient;
 use rustc_hash::FxHashSet;
 
 use super::Admin;
-use crate::replicas::rpc::NodeQuery;
+use crate::replicas::rpc::query::LIST_TIMEOUT;
+
+crate::queries! {
+    /// The node's clients of one user, or of all users.
+    pub(crate) struct OldPasswordClients(Option<String>);
+    fn answer(&self, admin: &Admin) -> Option<Vec<OldPasswordClient>> {
+        Some(admin.own_old_password_clients(self.0.as_deref()))
+    }
+}
 
 impl Admin {
     /// The clients of `user`, or of all users, on all nodes. Also returns the names of the nodes
@@ -16,15 +23,10 @@ impl Admin {
         &self,
         user: Option<&str>,
     ) -> (Vec<OldPasswordClient>, Vec<String>) {
-        let mut clients = self.own_old_password_clients(user);
-        let mut answered = Vec::from_iter(self.peers.own_id());
-        if ClusterFeature::OldPasswords.is_on(&self.base) {
-            let query = NodeQuery::OldPasswordClients(user.map(str::to_owned));
-            for (peer, more) in self.peers.query_all::<Vec<OldPasswordClient>>(&query) {
-                answered.push(peer);
-                clients.extend(more);
-            }
-        }
+        let query = OldPasswordClients(user.map(str::to_owned));
+        let answers = self.peers.nodes().ask_all(self, &query, LIST_TIMEOUT);
+        let answered = Vec::from_iter(answers.0.iter().map(|(node, _)| *node));
+        let clients = answers.concat();
         let topology = self.base.topology();
         let missing = topology
             .nodes()
@@ -34,7 +36,7 @@ impl Admin {
 
     /// This node's open connections, and then the sources that have logged in with a password that
     /// is still the old one and have no such connection.
-    pub(crate) fn own_old_password_clients(&self, user: Option<&str>) -> Vec<OldPasswordClient> {
+    fn own_old_password_clients(&self, user: Option<&str>) -> Vec<OldPasswordClient> {
         let connections = self.base.connections().list();
         let logins = self.base.logins().with_old_password.list();
         let age_s = |ms: u64| self.base.now_ms().saturating_sub(ms) / 1000;

@@ -1,20 +1,16 @@
-//! An operator's requests to the other nodes. A standalone node has no peers, so none answers.
+//! The other nodes, as an operator names them. A standalone node has none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use litemap::LiteMap;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use crate::Base;
 use crate::replicas::mode::Mode;
 use crate::replicas::peer_clocks::decode_wall_ms;
-use crate::replicas::rpc::{AdminRequest, PeerRequest, PeerRpc, REQUEST_TIMEOUT};
+use crate::replicas::rpc::query::Nodes;
+use crate::replicas::rpc::{PeerRequest, PeerRpc};
 
-/// Sends requests to the peers, and waits for their answers.
+/// The names, states and clocks of the peers.
 pub struct Peers {
     base: Arc<Base>,
     mode: Arc<Mode>,
@@ -48,8 +44,8 @@ impl Peers {
 
     /// A node's name, or `node <id>` if it is unknown.
     pub fn name_of(&self, id: u64) -> String {
-        self.rpc()
-            .map_or_else(|| self.base.name().to_owned(), |rpc| rpc.name_of(id))
+        let rpc = self.rpc().filter(|rpc| rpc.id() != id);
+        rpc.map_or_else(|| self.base.name().to_owned(), |rpc| rpc.name_of(id))
     }
 
     /// The peers that run but with which handshakes keep failing, by name, with the reason.
@@ -73,47 +69,15 @@ impl Peers {
         starting.map(|id| self.name_of(id)).collect()
     }
 
-    /// Asks the named peer for a report in JSON. Returns `None` without a decodable answer.
-    pub fn ask<T: DeserializeOwned>(&self, name: &str, query: &impl Serialize) -> Option<T> {
-        let (node, body) = (
-            self.find(|member| member == name)?,
-            serde_json::to_vec(query).ok()?,
-        );
-        let answer = self.call(node, AdminRequest::Query(&body), REQUEST_TIMEOUT)?;
-        serde_json::from_slice(&answer).ok()
+    /// The nodes that a query can reach.
+    pub fn nodes(&self) -> Nodes<'_> {
+        self.mode.nodes()
     }
 
-    /// Asks all reachable peers for a report in JSON. Returns the decodable answers by node id.
-    pub fn ask_all<T: DeserializeOwned>(&self, query: &impl Serialize) -> BTreeMap<u64, T> {
-        self.query_all(query).into_iter().collect()
-    }
-
-    /// Like [`Peers::ask_all`], without a B-tree for each type of answer.
-    pub fn query_all<T: DeserializeOwned>(&self, query: &impl Serialize) -> LiteMap<u64, T> {
-        self.rpc()
-            .map_or_else(LiteMap::new, |rpc| rpc.query_all(query))
-    }
-
-    /// Sends a request and does not wait for its answer.
-    pub fn notify(&self, node: u64, request: AdminRequest<'_>) {
-        if let Some(rpc) = self.rpc() {
-            rpc.send(node, &PeerRequest::Admin(request), Box::new(drop));
-        }
-    }
-
-    /// One peer's answer, or `None` if it gives none within `timeout`.
-    pub fn call(&self, node: u64, request: AdminRequest<'_>, timeout: Duration) -> Option<Bytes> {
-        self.rpc()?.ask(node, &PeerRequest::Admin(request), timeout)
-    }
-
-    /// Runs a CLI command on each reachable peer. Returns the outputs that arrive in time, in JSON.
-    pub fn run_command_parts(&self, command: &impl Serialize) -> Vec<(u64, Bytes)> {
-        match (self.rpc(), serde_json::to_vec(command)) {
-            (Some(rpc), Ok(json)) => {
-                rpc.ask_all(&PeerRequest::Admin(AdminRequest::CommandPart(&json)))
-            }
-            _ => Vec::new(),
-        }
+    /// The id under which queries reach the node with this name, which may be this node.
+    pub(crate) fn id_of(&self, name: &str) -> Option<u64> {
+        let own = (name == self.base.name()).then(|| self.nodes().own_id());
+        own.or_else(|| self.find(|member| member == name))
     }
 
     /// The clock of a peer's host in Unix milliseconds, or `None` after `timeout`.

@@ -20,6 +20,7 @@ use crate::clients::outbox::Outbox;
 use crate::clients::pending_reply::PendingReply;
 use crate::replicas::groups::HostedGroup;
 use crate::replicas::mode::ClusterParts;
+use crate::replicas::rpc::query::{Nodes, Query};
 use crate::{CommitPoint, Queues, Receipt, Submission};
 
 /// Delay before the delete of a queue that still has to go is proposed again.
@@ -177,29 +178,50 @@ impl Queues {
         Some(GroupMember { cluster, member })
     }
 
-    /// Calls `ask` with the peer that leads a queue, or with `None` if this node serves it, until it
-    /// returns an answer. A change of leader therefore only delays an operator's request.
+    /// The nodes that a query can reach.
+    pub(crate) fn nodes(&self) -> Nodes<'_> {
+        self.mode.nodes()
+    }
+
+    /// The answer of a queue's leader. It repeats the query as [`Self::retry_on_leader`] does, and
+    /// gives each attempt `attempt_timeout`.
+    pub(crate) fn ask_leader<Q: Query>(
+        &self,
+        part: &Q::Part,
+        queue: &leveret_topology::QueueInfo,
+        query: &Q,
+        timeout: Duration,
+        attempt_timeout: Duration,
+    ) -> Option<Q::Answer> {
+        let mut answer = None;
+        self.retry_on_leader(queue, timeout, &mut |leader| {
+            answer = self.nodes().ask(part, leader, query, attempt_timeout);
+            answer.is_some()
+        });
+        answer
+    }
+
+    /// Calls `attempt` with the node that serves a queue until it returns true. A change of leader
+    /// therefore only delays an operator's request.
     ///
     /// Gives up after `timeout`, and at once if the queue is deleted or lacks a majority. Blocks, so
     /// runtime threads must not call it.
-    pub fn ask_leader<T>(
+    pub(crate) fn retry_on_leader(
         &self,
         queue: &leveret_topology::QueueInfo,
         timeout: Duration,
-        mut ask: impl FnMut(Option<u64>) -> Option<T>,
-    ) -> Option<T> {
+        attempt: &mut dyn FnMut(u64) -> bool,
+    ) {
         let (deadline, mut pause) = (leveret_host::now() + timeout, Duration::from_millis(1));
         loop {
-            let answer = match self.replicated_group(self.group_of(queue.id.0, queue.group)) {
-                Some(group) if group.is_cut_off() => return None,
-                Some(group) => group
-                    .leader()
-                    .and_then(|id| ask((id != group.cluster.groups.id()).then_some(id))),
-                None => ask(None),
+            let is_done = match self.replicated_group(self.group_of(queue.id.0, queue.group)) {
+                Some(group) if group.is_cut_off() => return,
+                Some(group) => group.leader().is_some_and(&mut *attempt),
+                None => attempt(self.nodes().own_id()),
             };
             let is_late = leveret_host::now() >= deadline || self.base.stop().is_requested();
-            if answer.is_some() || is_late || self.base.topology().queue_by_id(queue.id).is_none() {
-                return answer;
+            if is_done || is_late || self.base.topology().queue_by_id(queue.id).is_none() {
+                return;
             }
             leveret_host::thread::sleep(pause);
             pause = (2 * pause).min(Duration::from_millis(50));

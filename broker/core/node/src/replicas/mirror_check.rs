@@ -23,7 +23,7 @@ use crate::Base;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
 use crate::replicas::groups::Groups;
-use crate::replicas::rpc::{CheckRequest, PeerRequest, PeerRpc};
+use crate::replicas::rpc::PeerRpc;
 
 /// Timeout of the first round. It doubles with each further round.
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(4);
@@ -43,6 +43,14 @@ pub struct CheckState {
 
 /// The digests that a node's replicas recorded, by group.
 type CheckResponse = BTreeMap<GroupId, ReplicaDigest>;
+
+crate::queries! {
+    /// Runs one check on these groups.
+    pub(crate) struct CheckMirrors { id: CheckId, groups: Vec<GroupId>, within_ms: u64 }
+    fn answer(&self, check: &MirrorCheck) -> Option<CheckResponse> {
+        Some(check.run_check(self))
+    }
+}
 
 /// The result of a check for one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,7 +195,7 @@ impl MirrorCheck {
     }
 
     /// Runs a check on this node. Returns the digests of the replicas that applied it in time.
-    fn run_check(&self, request: &CheckRequest) -> CheckResponse {
+    fn run_check(&self, request: &CheckMirrors) -> CheckResponse {
         let within = Duration::from_millis(request.within_ms).min(TIMEOUT_MAX);
         let until = leveret_host::now() + within;
         let mut proposed: LiteMap<GroupId, Leader> = LiteMap::new();
@@ -224,11 +232,6 @@ impl MirrorCheck {
             }
             leveret_host::thread::sleep(POLL_INTERVAL);
         }
-    }
-
-    /// Runs a peer's check, and returns the digests in JSON.
-    pub(crate) fn answer(&self, request: &CheckRequest) -> Option<Vec<u8>> {
-        serde_json::to_vec(&self.run_check(request)).ok()
     }
 
     /// The nodes in a group's membership, as this node knows it.
@@ -290,32 +293,16 @@ impl MirrorCheck {
         within: Duration,
     ) -> BTreeMap<u64, CheckResponse> {
         let number = self.checks.last.fetch_add(1, Ordering::AcqRel) + 1;
-        let request = CheckRequest {
+        let request = CheckMirrors {
             id: CheckId::of(self.groups.session_id(), number),
             groups: groups.to_vec(),
             within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
         };
-        let asked = self
-            .rpc
-            .send_to_all(&PeerRequest::CheckMirrors(request.clone()));
-        let own = self.run_check(&request);
-        let mut answers = BTreeMap::from([(self.groups.id(), own)]);
-        for (node, bytes) in asked.wait(within + RESPONSE_MARGIN) {
-            match serde_json::from_slice(&bytes) {
-                Ok(answer) => {
-                    answers.insert(node, answer);
-                }
-                Err(error) => {
-                    tracing::warn!(
-                        peer = %self.rpc.peer_name(node),
-                        %error,
-                        "cannot decode a peer's reply to check_mirrors; its replicas are not \
-                         compared. Check that all nodes run the same version"
-                    );
-                }
-            }
-        }
-        answers
+        // A leader needs its peers to apply the check, so all nodes work at the same time.
+        let asked = self.rpc.nodes().send_to_peers(&request);
+        let own = (self.groups.id(), self.run_check(&request));
+        let answers = asked.wait(within + RESPONSE_MARGIN);
+        answers.0.into_iter().chain([own]).collect()
     }
 }
 

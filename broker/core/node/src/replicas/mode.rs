@@ -24,6 +24,7 @@ use crate::replicas::lease::Leases;
 use crate::replicas::mirror_check::MirrorCheck;
 use crate::replicas::peer_clocks::PeerClocks;
 use crate::replicas::rpc::PeerRpc;
+use crate::replicas::rpc::query::Nodes;
 
 /// The parts of this folder, which only a cluster member has.
 #[derive(Clone)]
@@ -97,6 +98,11 @@ impl Mode {
     #[inline]
     pub(crate) fn member(&self) -> Option<&ClusterParts> {
         self.parts.get()
+    }
+
+    /// The nodes that a query can reach.
+    pub(crate) fn nodes(&self) -> Nodes<'_> {
+        Nodes(self.member().map(|parts| &*parts.rpc))
     }
 
     #[inline]

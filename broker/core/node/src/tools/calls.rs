@@ -10,16 +10,13 @@ use leveret_calls::{
     Cursor, Feed, Gap, Metrics, NodeReport, NodeTroubles, ServiceTrouble, Summary, View,
 };
 use leveret_topology::{Name, NodeInfo};
-use litemap::LiteMap;
 use parking_lot::MutexGuard;
-use serde::de::DeserializeOwned;
-use serde_json::to_vec;
 
 use crate::Base;
 use crate::base::call_views::SharedView;
 use crate::base::clock::wall_ms;
 use crate::replicas::mode::Mode;
-use crate::replicas::rpc::{AdminRequest, CallQuery, NodeQuery, PeerRequest};
+use crate::replicas::rpc::query::LIST_TIMEOUT;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A poll that times out loses nothing: the next one asks for the same sightings.
@@ -33,6 +30,35 @@ fn in_us(seconds: u64) -> u64 {
 pub struct Calls {
     base: Arc<Base>,
     mode: Arc<Mode>,
+}
+
+crate::queries! {
+    /// The node's sightings after these cursors, by virtual host. A view that is off has none.
+    pub(crate) struct CallFeeds(BTreeMap<Name, Cursor>);
+    fn answer(&self, calls: &Calls) -> Option<BTreeMap<Name, Feed>> {
+        let feed = |(vhost, from): (&Name, &Cursor)| {
+            let view = calls.base.call_views.get(vhost)?;
+            let feed = view.lock().feed(*from, calls.now_us())?;
+            Some((vhost.clone(), feed))
+        };
+        Some(self.0.iter().filter_map(feed).collect())
+    }
+
+    /// The node's calls in a virtual host, or those with this message id or request id.
+    pub(crate) struct CallReport { vhost: Name, id: Option<String> }
+    fn answer(&self, calls: &Calls) -> Option<NodeReport> {
+        let view = calls.updated(&self.vhost)?;
+        let stepped_ms = calls.base.clock.stepped_ms();
+        Some(view.lock().report(self.id.as_deref(), stepped_ms, calls.now_us()))
+    }
+
+    /// The node's calls in a virtual host that went wrong in the last `window_s` seconds.
+    pub(crate) struct CallStalls { vhost: Name, window_s: u64 }
+    fn answer(&self, calls: &Calls) -> Option<NodeTroubles> {
+        let view = calls.updated(&self.vhost)?;
+        let stepped_ms = calls.base.clock.stepped_ms();
+        Some(view.lock().troubles(in_us(self.window_s), stepped_ms, calls.now_us()))
+    }
 }
 
 impl Calls {
@@ -71,16 +97,18 @@ impl Calls {
     /// message id or request id. Blocks.
     pub fn summary(&self, vhost: &str, id: Option<&str>) -> Summary {
         let id = id.map(str::trim).filter(|id| !id.is_empty());
-        let Some(own) = self.own_report(vhost, id) else {
+        if self.base.call_views.get(vhost).is_none() {
             return Summary::default();
-        };
-        let mut answers = self.ask_all(CallQuery::Report {
+        }
+        let query = CallReport {
             vhost: vhost.into(),
             id: id.map(str::to_owned),
-        });
-        let mut reports = vec![(self.base.name().to_owned(), Some(own))];
+        };
+        let nodes = self.mode.nodes();
+        let mut answers = nodes.ask_all(self, &query, LIST_TIMEOUT);
+        let mut reports = vec![(self.base.name().to_owned(), answers.remove(nodes.own_id()))];
         for peer in self.peers() {
-            reports.push((peer.name.to_string(), answers.remove(&peer.id)));
+            reports.push((peer.name.to_string(), answers.remove(peer.id)));
         }
         Summary::of(reports, wall_ms())
     }
@@ -90,15 +118,13 @@ impl Calls {
     pub fn troubles(&self, window_s: u64) -> Vec<(Name, ServiceTrouble)> {
         let mut troubles = Vec::new();
         for vhost in self.base.call_views.all().into_keys() {
-            let own = self.own_troubles(&vhost, window_s);
-            let others = self.ask_all::<NodeTroubles>(CallQuery::Stalls {
-                vhost: vhost.clone(),
-                window_s,
-                lists_calls: true,
-            });
-            let parts = others.into_iter().map(|(_, part)| part);
-            let sums = ServiceTrouble::of(parts.chain(own).collect(), in_us(window_s));
-            troubles.extend(sums.into_iter().map(|trouble| (vhost.clone(), trouble)));
+            let query = CallStalls { vhost, window_s };
+            let parts = self.mode.nodes().ask_all(self, &query, LIST_TIMEOUT);
+            let sums = ServiceTrouble::of(parts.values().collect(), in_us(window_s));
+            troubles.extend(
+                sums.into_iter()
+                    .map(|trouble| (query.vhost.clone(), trouble)),
+            );
         }
         troubles
     }
@@ -109,46 +135,6 @@ impl Calls {
         views
             .map(|(vhost, view)| (vhost, view.lock().metrics()))
             .collect()
-    }
-
-    /// Answers a peer in JSON. Blocks.
-    pub(crate) fn answer(&self, query: CallQuery) -> Option<Vec<u8>> {
-        let feed = |(vhost, from): (Name, Cursor)| {
-            let feed = self
-                .base
-                .call_views
-                .get(&vhost)?
-                .lock()
-                .feed(from, self.now_us())?;
-            Some((vhost, feed))
-        };
-        let answer = match query {
-            CallQuery::Feeds(cursors) => {
-                to_vec(&BTreeMap::from_iter(cursors.into_iter().filter_map(feed)))
-            }
-            CallQuery::Report { vhost, id } => to_vec(&self.own_report(&vhost, id.as_deref())?),
-            CallQuery::Stalls {
-                vhost, window_s, ..
-            } => to_vec(&self.own_troubles(&vhost, window_s)?),
-        };
-        answer.ok()
-    }
-
-    fn own_report(&self, vhost: &str, id: Option<&str>) -> Option<NodeReport> {
-        let view = self.updated(vhost)?;
-        Some(
-            view.lock()
-                .report(id, self.base.clock.stepped_ms(), self.now_us()),
-        )
-    }
-
-    fn own_troubles(&self, vhost: &str, window_s: u64) -> Option<NodeTroubles> {
-        let view = self.updated(vhost)?;
-        let stepped_ms = self.base.clock.stepped_ms();
-        Some(
-            view.lock()
-                .troubles(in_us(window_s), stepped_ms, self.now_us()),
-        )
     }
 
     /// A view that has everything that happened before this call.
@@ -165,11 +151,10 @@ impl Calls {
             let cursors = views
                 .iter()
                 .map(|(vhost, view)| (vhost.clone(), view.lock().cursor(&peer.name)));
-            let (query, asked_us) = (CallQuery::Feeds(cursors.collect()), self.now_us());
-            let answer = self.poll(peer.id, query);
+            let (query, asked_us) = (CallFeeds(cursors.collect()), self.now_us());
+            let feeds = self.mode.nodes().ask_peer(peer.id, &query, POLL_TIMEOUT);
             let now_us = self.now_us();
-            let feeds = answer.and_then(|json| serde_json::from_slice(&json).ok());
-            let mut feeds: BTreeMap<Name, Feed> = feeds.unwrap_or_default();
+            let mut feeds = feeds.unwrap_or_default();
             for (vhost, view) in views {
                 match feeds.remove(vhost) {
                     Some(feed) => self.step(view).follow(&peer.name, feed, asked_us, now_us),
@@ -191,19 +176,6 @@ impl Calls {
         let mut view = view.lock();
         view.note_own_state(self.base.name(), has_majority, self.now_us());
         view
-    }
-
-    fn poll(&self, peer: u64, query: CallQuery) -> Option<bytes::Bytes> {
-        let json = to_vec(&NodeQuery::Calls(query)).ok()?;
-        let request = PeerRequest::Admin(AdminRequest::Query(&json));
-        self.mode.member()?.rpc.ask(peer, &request, POLL_TIMEOUT)
-    }
-
-    fn ask_all<T: DeserializeOwned>(&self, query: CallQuery) -> LiteMap<u64, T> {
-        let member = self.mode.member();
-        member.map_or_else(LiteMap::new, |member| {
-            member.rpc.query_all(&NodeQuery::Calls(query))
-        })
     }
 
     fn peers(&self) -> Vec<NodeInfo> {

@@ -8,7 +8,7 @@ use leveret_cluster::GroupId;
 use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
 use leveret_node::admin::Peers;
-use leveret_node::{AdminRequest, CommitPause, Node};
+use leveret_node::{CommitPause, Node, RunCommand};
 
 use super::part::{Part, is_saved};
 use super::temporary;
@@ -38,13 +38,14 @@ pub(super) struct RemotePart {
     renewed_at: Instant,
 }
 
-fn encode(step: &Step) -> Result<Vec<u8>, Failure> {
-    serde_json::to_vec(&step.encode(&[])?).map_err(malformed)
+fn encode(step: &Step) -> Result<RunCommand, Failure> {
+    let json = serde_json::to_vec(&step.encode(&[])?).map_err(malformed)?;
+    Ok(RunCommand(json.into()))
 }
 
 /// Runs a step on another node.
 fn call(peers: &Peers, node: u64, step: &Step) -> Result<Done, Failure> {
-    let answer = peers.call(node, AdminRequest::Command(&encode(step)?), STEP_TIMEOUT);
+    let answer = peers.nodes().ask_peer(node, &encode(step)?, STEP_TIMEOUT);
     let name = peers.name_of(node);
     let silent = || temporary(format!("{name} holds some queues and does not answer"));
     match serde_json::from_slice(&answer.ok_or_else(silent)?).map_err(malformed)? {
@@ -65,8 +66,7 @@ impl RemotePart {
     /// Sends a step without waiting. If it is lost, the next read or the lease's end makes up for it.
     fn notify(&self, step: PartStep) {
         if let Ok(request) = encode(&self.step(step)) {
-            self.peers
-                .notify(self.node, AdminRequest::Command(&request));
+            self.peers.nodes().notify(self.node, &request);
         }
     }
 }

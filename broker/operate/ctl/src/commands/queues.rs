@@ -201,7 +201,6 @@ pub(super) const CONNECTIONS: &[Command] = &[
             integer("limit"),
             integer("per-connection-delay"),
         ])
-        .properties(&[ClusterWide])
         .banner_by(|request| {
             if request.flag("global") {
                 "Closing all connections to node {node} (global), reason: {0}..."

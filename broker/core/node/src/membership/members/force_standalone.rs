@@ -27,7 +27,7 @@ use crate::base::data_dir::DataDirError;
 use crate::base::data_dir::forced_file::{self, FILE};
 use crate::membership::members::{Membership, MembershipError};
 use crate::replicas::group_majorities::risk::name_queues;
-use crate::replicas::rpc::PeerRequest;
+use crate::replicas::rpc::{self, PeerRequest};
 
 /// Timeout for a metadata command that only this node has to commit.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -165,7 +165,8 @@ impl Membership {
     fn announce_to_peers(&self) -> Option<String> {
         let own = self.groups.id();
         self.forced_standalone.lock().insert(own);
-        let answers = self.rpc.ask_all(&PeerRequest::ForcedStandalone);
+        let asked = self.rpc.send_to_all(&PeerRequest::ForcedStandalone);
+        let answers = asked.wait(rpc::REQUEST_TIMEOUT);
         let mut forced = self.forced_standalone.lock();
         for (node, answer) in answers {
             // A peer that does not respond keeps its earlier state.

@@ -12,7 +12,7 @@ use leveret_topology::{Command, MoveChange, MoveObstacle, OpenMove};
 
 use super::attempt::Ending;
 use super::pace::DutyCycle;
-use super::requests::{POLL_INTERVAL, Request};
+use super::requests::{AppliedStep, CommitStep, FreeSpace, POLL_INTERVAL, PauseDeadLetters, Stay};
 use super::space::SPACE_TIMEOUT;
 use super::{COMMAND_TIMEOUT, QueueMover};
 
@@ -132,10 +132,6 @@ impl QueueMover {
             }
         }
     }
-
-    fn ask_leader(&self, group: u32, request: &Request, timeout: Duration) -> Option<u64> {
-        self.ask(self.groups.session(group)?.leader()?.node, request, timeout)
-    }
 }
 
 /// The bundles of `measured` with only the queues of a move, and one for each further queue.
@@ -234,13 +230,8 @@ impl<'a> Driver<'a> {
         });
         self.await_staying_majority()?;
         // The next eras would send the dead letters in flight again. They do so if this times out.
-        let drain = |group| {
-            mover.ask_leader(
-                group,
-                &Request::PauseDeadLetters(group, open.id),
-                FENCED_TIMEOUT,
-            )
-        };
+        let drain =
+            |group| mover.ask_leader(group, &PauseDeadLetters(group, open.id), FENCED_TIMEOUT);
         let _ = mover.poll(open, FENCED_TIMEOUT, || {
             ([open.source, open.target].map(drain) == [Some(0); 2]).then_some(())
         });
@@ -287,11 +278,7 @@ impl<'a> Driver<'a> {
         let open = self.open;
         mover.poll(open, STAY_TIMEOUT, || {
             let holders = mover.base.topology().holders_of(open.target);
-            let stays = |node: &&u64| {
-                mover
-                    .ask(**node, &Request::Stay(open.id), STAY_TIMEOUT)
-                    .is_some()
-            };
+            let stays = |node: &&u64| mover.ask(**node, &Stay(open.id), STAY_TIMEOUT).is_some();
             holders
                 .iter()
                 .filter(stays)
@@ -307,7 +294,7 @@ impl<'a> Driver<'a> {
         let mut full = None;
         let checked = mover.poll(open, FULL_TIMEOUT, || {
             let holders = mover.base.topology().holders_of(open.target);
-            let free = |node| Some((node, mover.ask(node, &Request::FreeSpace, SPACE_TIMEOUT)?));
+            let free = |node| Some((node, mover.ask(node, &FreeSpace, SPACE_TIMEOUT)?));
             full = holders
                 .into_iter()
                 .filter_map(free)
@@ -332,7 +319,7 @@ impl<'a> Driver<'a> {
         }
         let mover = self.mover;
         let open = self.open;
-        let request = Request::Applied(open.target, open.id);
+        let request = AppliedStep(open.target, open.id);
         let mut behind = mover.base.topology().holders_of(open.target);
         // A majority is enough for the move, so a node that stays behind does not fail it.
         let _ = mover.poll(open, WAIT_TIMEOUT, || {
@@ -450,7 +437,7 @@ impl<'a> Driver<'a> {
             number: self.step.number + 1,
             ..Step::default()
         };
-        let request = Request::Commit(target, std::mem::replace(&mut self.step, next));
+        let request = CommitStep(target, std::mem::replace(&mut self.step, next));
         if self.is_fenced {
             // Clients wait now, so the driver does not wait for another leader.
             mover

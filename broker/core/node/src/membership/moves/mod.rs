@@ -15,7 +15,7 @@ mod driver;
 mod pace;
 pub(crate) mod planner;
 pub(crate) mod rehearsal;
-mod requests;
+pub(crate) mod requests;
 mod space;
 
 use std::collections::BTreeSet;

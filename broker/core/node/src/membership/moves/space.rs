@@ -10,8 +10,7 @@ use leveret_topology::{QueueId, ReplicaState, SHARING_QUEUES_MAX};
 
 use super::QueueMover;
 use super::planner::Space;
-use super::requests::Request;
-use crate::replicas::rpc::PeerRequest;
+use super::requests::{FreeSpace, Measure};
 
 /// How long a node may take to report its free space.
 pub(super) const SPACE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,15 +64,9 @@ impl QueueMover {
         for (node, group) in receivers {
             space.reserve(node, self.group_bytes(group));
         }
-        let request = Request::FreeSpace.encode();
-        let asked = self.rpc.send_to_all(&PeerRequest::Move(&request));
-        if let Some(own) = self.own_space() {
-            space.free.insert(self.groups.id(), own);
-        }
-        for (node, answer) in asked.wait(SPACE_TIMEOUT) {
-            if let Some(bytes) = answer.first_chunk() {
-                space.free.insert(node, u64::from_le_bytes(*bytes));
-            }
+        let answers = self.rpc.nodes().ask_all(self, &FreeSpace, SPACE_TIMEOUT);
+        for (node, bytes) in answers.0 {
+            space.free.insert(node, bytes);
         }
         space
     }
@@ -84,15 +77,7 @@ impl QueueMover {
         let mut bundles = Vec::new();
         for part in queues.chunks(SHARING_QUEUES_MAX) {
             let ids = Vec::from_iter(part.iter().map(|id| id.0));
-            if leader == self.groups.id() {
-                bundles.extend(self.groups.hosted(group)?.group.measure(&ids));
-                continue;
-            }
-            let request = Request::Measure(group, ids).encode();
-            let answer = self
-                .rpc
-                .ask(leader, &PeerRequest::Move(&request), MEASURE_TIMEOUT)?;
-            bundles.extend(serde_json::from_slice::<Vec<Bundle>>(&answer).ok()?);
+            bundles.extend(self.ask(leader, &Measure(group, ids), MEASURE_TIMEOUT)?);
         }
         Some(bundles)
     }

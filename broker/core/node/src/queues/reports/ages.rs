@@ -8,9 +8,10 @@ use leveret_queue::{Machine, Message, QueueId, QueueRef, Seq};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
+use super::peers::OldestAges;
 use crate::QueueReports;
 use crate::queues::GroupHandle;
-use crate::replicas::rpc::QueueQuery;
+use crate::replicas::rpc::query::LIST_TIMEOUT;
 
 /// The time that one query may spend on messages that are not in memory. The next one continues.
 pub(super) const READ_TIME: Duration = Duration::from_millis(250);
@@ -92,11 +93,11 @@ impl QueueReports {
 
     /// Like [`Self::oldest_ages`], for the whole cluster.
     pub fn oldest_ages_everywhere(&self, only: Option<QueueId>) -> FxHashMap<QueueId, u64> {
-        let ages = self.oldest_ages(only);
+        let mut ages = self.oldest_ages(only);
         if only.is_none() || ages.is_empty() {
-            self.gather(QueueQuery::OldestAges { only }, ages)
-        } else {
-            ages
+            let asked = self.queues.nodes().send_to_peers(&OldestAges(only));
+            ages.extend(asked.wait(LIST_TIMEOUT).concat());
         }
+        ages
     }
 }

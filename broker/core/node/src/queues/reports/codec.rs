@@ -1,23 +1,14 @@
-//! The bytes of the answers to queries about queues: JSON, or little-endian `u64` words.
+//! The answers about queues that travel as little-endian `u64` words.
 
-use std::collections::BTreeMap;
-
+use bytes::Bytes;
 use leveret_queue::{Counters, Depth, QueueId, QueueView};
 use leveret_stats::RetryReport;
 use rustc_hash::FxHashMap;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::message_keys::KeyListing;
+use crate::replicas::rpc::query::{Binary, Codec, Form};
 
 /// The number of words in an encoded [`QueueView`].
 const VIEW_WORDS: usize = 20;
-
-/// The answer to a `QueueQuery`.
-pub(super) trait Answer: Sized {
-    fn encode(&self) -> Vec<u8>;
-    fn decode(bytes: &[u8]) -> Option<Self>;
-}
 
 fn encode_rows<const WORDS: usize>(rows: impl IntoIterator<Item = [u64; WORDS]>) -> Vec<u8> {
     rows.into_iter()
@@ -32,47 +23,37 @@ fn decode_rows<const WORDS: usize>(bytes: &[u8]) -> impl Iterator<Item = [u64; W
     rows.iter().map(|row| row.map(u64::from_le_bytes))
 }
 
-impl Answer for Vec<QueueView> {
-    fn encode(&self) -> Vec<u8> {
-        encode_rows(self.iter().map(words_of))
+impl Codec<Vec<QueueView>> for Binary {
+    fn encode(answer: Vec<QueueView>, _: Form) -> Option<Vec<u8>> {
+        Some(encode_rows(answer.iter().map(words_of)))
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        Some(decode_rows(bytes).map(|row| view_of(&row)).collect())
-    }
-}
-
-impl Answer for QueueView {
-    fn encode(&self) -> Vec<u8> {
-        encode_rows([words_of(self)])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        Some(view_of(&decode_rows(bytes).next()?))
+    fn decode(bytes: Bytes, _: Form) -> Option<Vec<QueueView>> {
+        Some(decode_rows(&bytes).map(|row| view_of(&row)).collect())
     }
 }
 
 /// A queue's length in messages and bytes.
-impl Answer for (u64, u64) {
-    fn encode(&self) -> Vec<u8> {
-        encode_rows([[self.0, self.1]])
+impl Codec<(u64, u64)> for Binary {
+    fn encode(answer: (u64, u64), _: Form) -> Option<Vec<u8>> {
+        Some(encode_rows([[answer.0, answer.1]]))
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let row = decode_rows::<2>(bytes).next();
-        row.filter(|_| bytes.len() == 16).map(Self::from)
+    fn decode(bytes: Bytes, _: Form) -> Option<(u64, u64)> {
+        let row = decode_rows::<2>(&bytes).next();
+        row.filter(|_| bytes.len() == 16).map(Into::into)
     }
 }
 
-impl Answer for FxHashMap<QueueId, RetryReport> {
-    fn encode(&self) -> Vec<u8> {
-        let reports = self.iter();
-        encode_rows(
-            reports.map(|(id, report)| [*id, report.messages, report.next_ms, report.last_ms]),
-        )
+impl Codec<FxHashMap<QueueId, RetryReport>> for Binary {
+    fn encode(answer: FxHashMap<QueueId, RetryReport>, _: Form) -> Option<Vec<u8>> {
+        let reports = answer.iter();
+        Some(encode_rows(reports.map(|(id, report)| {
+            [*id, report.messages, report.next_ms, report.last_ms]
+        })))
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    fn decode(bytes: Bytes, _: Form) -> Option<FxHashMap<QueueId, RetryReport>> {
         let report = |[queue, messages, next_ms, last_ms]: [u64; 4]| {
             let report = RetryReport {
                 messages,
@@ -81,39 +62,7 @@ impl Answer for FxHashMap<QueueId, RetryReport> {
             };
             (queue, report)
         };
-        Some(decode_rows(bytes).map(report).collect())
-    }
-}
-
-/// The ages of the oldest messages travel as a list of pairs.
-impl Answer for FxHashMap<QueueId, u64> {
-    fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(&Vec::from_iter(self)).unwrap_or_default()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let pairs: Vec<(QueueId, u64)> = serde_json::from_slice(bytes).ok()?;
-        Some(Self::from_iter(pairs))
-    }
-}
-
-impl<T: Serialize + DeserializeOwned> Answer for BTreeMap<QueueId, T> {
-    fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
-    }
-}
-
-impl Answer for KeyListing {
-    fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
+        Some(decode_rows(&bytes).map(report).collect())
     }
 }
 
@@ -177,15 +126,20 @@ fn view_of(words: &[u64; VIEW_WORDS]) -> QueueView {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::collections::BTreeMap;
 
-    use crate::queues::reports::message_keys::KeyProblems;
+    use super::*;
+    use crate::queues::reports::message_keys::{KeyListing, KeyProblems};
+    use crate::queues::reports::peers::*;
+    use crate::replicas::rpc::query::Query;
 
     #[track_caller]
-    fn check<A: Answer>(answer: A, released: impl AsRef<[u8]>) {
-        let released = released.as_ref();
-        assert_eq!(answer.encode(), released);
-        assert_eq!(A::decode(released).unwrap().encode(), released);
+    fn check<Q: Query>(answer: Q::Answer, released: impl AsRef<[u8]>) {
+        let released = Bytes::copy_from_slice(released.as_ref());
+        let decoded = Q::Codec::decode(released.clone(), Form::Version10).unwrap();
+        for answer in [answer, decoded] {
+            assert_eq!(Q::Codec::encode(answer, Form::Version10).unwrap(), released);
+        }
     }
 
     /// The bytes were printed by copies of the encoders of f5272a5a, for the same values.
@@ -198,21 +152,22 @@ mod tests {
             }))
         };
         let released = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x0a\0\0\0\0\0\0\0\x0b\0\0\0\0\0\0\0\x0c\0\0\0\0\0\0\0\x0d\0\0\0\0\0\0\0\x0e\0\0\0\0\0\0\0\x0f\0\0\0\0\0\0\0\x10\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\x12\0\0\0\0\0\0\0\x13\0\0\0\0\0\0\0\x14\0\0\0\0\0\0\0";
-        check(view(), released);
-        check(vec![view(), view()], released.repeat(2));
-        assert_eq!(QueueView::decode(&released[1..]), None);
-        check((2, 9), b"\x02\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0");
+        check::<View>(vec![view()], released);
+        check::<Views>(vec![view(), view()], released.repeat(2));
+        let truncated = Binary::decode(Bytes::from_static(&released[1..]), Form::Version10);
+        assert_eq!(truncated, Some(Vec::<QueueView>::new()));
+        check::<Length>((2, 9), b"\x02\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0");
         let retries = RetryReport {
             messages: 1,
             next_ms: 2,
             last_ms: 3,
         };
-        check(
+        check::<Retries>(
             FxHashMap::from_iter([(7, retries)]),
             b"\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
         );
-        check(FxHashMap::from_iter([(7, 60_u64)]), "[[7,60]]");
-        check(
+        check::<OldestAges>(vec![(7, 60)], "[[7,60]]");
+        check::<Stuck>(
             BTreeMap::from([(
                 7,
                 leveret_stats::StuckReport {
@@ -222,7 +177,7 @@ mod tests {
             )]),
             r#"{"7":{"messages":2,"cause":"full"}}"#,
         );
-        check(
+        check::<NotableKeys>(
             KeyListing::default(),
             r#"{"totals":{"keys":0,"blocked_keys":0,"messages_unindexed":0,"index_full":false},"largest":[],"blocked":[]}"#,
         );
@@ -233,7 +188,7 @@ mod tests {
                 failing: None,
             },
         )]);
-        check(
+        check::<ProblemKeys>(
             problems,
             r#"{"7":{"totals":{"keys":0,"blocked_keys":0,"messages_unindexed":0,"index_full":false},"failing":null}}"#,
         );

@@ -7,8 +7,8 @@ use leveret_stats::{RetryReport, StuckReport};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
+use super::peers::ReplicaLengths;
 use crate::QueueReports;
-use crate::replicas::rpc::QueueQuery;
 
 /// The message counts of all queues of the cluster, from their leaders.
 pub struct QueueCensus {
@@ -93,8 +93,8 @@ impl QueueReports {
     }
 
     fn longest_replicas(&self) -> BTreeMap<QueueId, u64> {
-        let mut longest = self.replica_lengths();
-        for lengths in self.ask_peers::<BTreeMap<QueueId, u64>>(QueueQuery::ReplicaLengths) {
+        let mut longest = BTreeMap::<QueueId, u64>::new();
+        for lengths in self.ask_all(&ReplicaLengths).values() {
             for (queue, length) in lengths {
                 let known = longest.entry(queue).or_default();
                 *known = length.max(*known);

@@ -4,8 +4,8 @@ use leveret_queue::dedup::{self, KeyStats, Scope};
 use leveret_stats::{DedupReport, DedupTotals};
 use leveret_topology::{QueueId, VHost};
 
+use super::peers::Deduplication;
 use crate::QueueReports;
-use crate::replicas::rpc::NodeQuery;
 
 impl QueueReports {
     /// The sets of keys of the queues that this node leads.
@@ -24,7 +24,7 @@ impl QueueReports {
         }
     }
 
-    pub(crate) fn own_dedup_reports(&self, vhost: &str) -> Vec<DedupReport> {
+    pub(super) fn own_dedup_reports(&self, vhost: &str) -> Vec<DedupReport> {
         let stats = self.key_stats();
         let topology = self.base.topology();
         let report = |set: KeyStats| {
@@ -61,13 +61,8 @@ impl QueueReports {
         if !is_used {
             return Vec::new();
         }
-        let mut reports = self.own_dedup_reports(vhost);
         let vhost = vhost.to_owned();
-        if let Some(cluster) = self.queues.cluster() {
-            let query = NodeQuery::Deduplication { vhost };
-            let answers = cluster.rpc.query_all::<Vec<DedupReport>>(&query);
-            reports.extend(answers.into_iter().flat_map(|(_, reports)| reports));
-        }
+        let mut reports = self.ask_all(&Deduplication { vhost }).concat();
         reports.sort_unstable();
         // During a leader change, two nodes may report one queue.
         reports.dedup_by(|a, b| (&a.queue, &a.by, &a.exchange) == (&b.queue, &b.by, &b.exchange));

@@ -8,9 +8,9 @@ use leveret_stats::KeyTotals;
 use leveret_topology::QueueInfo;
 use serde::{Deserialize, Serialize};
 
+use super::peers::{NotableKeys, ProblemKeys};
 use crate::QueueReports;
 use crate::queues::GroupHandle;
-use crate::replicas::rpc::QueueQuery;
 
 /// Failing keys are looked for among this many of a queue's longest blocked keys.
 const EXAMINED_MAX: usize = 1000;
@@ -135,8 +135,7 @@ impl QueueReports {
     /// Blocks, so runtime threads must not call it.
     pub(crate) fn key_listing(&self, info: &QueueInfo, limit: usize) -> Option<KeyListing> {
         let queue = info.id.0;
-        let query = QueueQuery::KeyListing { queue, limit };
-        self.ask_leader(info, query, || self.own_key_listing(queue, limit))
+        self.ask_leader(info, &NotableKeys { queue, limit })
     }
 
     fn failing_keys(&self, id: QueueId, held_ms: u64) -> Option<(u64, KeyRow)> {
@@ -164,7 +163,6 @@ impl QueueReports {
     /// The queues of the cluster that have a full index, or a key that a failing message has
     /// blocked for `held_ms`. Blocks, so runtime threads must not call it.
     pub fn key_problems(&self, held_ms: u64) -> BTreeMap<QueueId, KeyProblems> {
-        let own = self.own_key_problems(held_ms);
-        self.gather(QueueQuery::KeyProblems { held_ms }, own)
+        self.ask_all(&ProblemKeys { held_ms }).concat()
     }
 }

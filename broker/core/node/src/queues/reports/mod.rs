@@ -5,10 +5,9 @@ mod ages;
 mod codec;
 pub(crate) mod contents;
 mod dedup;
-mod length;
 mod measurements;
 pub(crate) mod message_keys;
-mod peers;
+pub(crate) mod peers;
 mod retries;
 pub(crate) mod selected;
 
@@ -21,9 +20,8 @@ use leveret_stats::StuckReport;
 use leveret_topology::{NodeInfo, QueueInfo};
 use rustc_hash::FxHashSet;
 
-use self::peers::ELECTION_TIMEOUT;
+use self::peers::{ELECTION_TIMEOUT, Stuck, View, Views};
 use crate::queues::GroupHandle;
-use crate::replicas::rpc::QueueQuery;
 use crate::{Base, Queues};
 
 /// Answers questions about queues, from this node and from its peers.
@@ -58,7 +56,7 @@ impl QueueReports {
     /// changes. Blocks, so runtime threads must not call it.
     pub fn views_everywhere(&self) -> Vec<QueueView> {
         let start = leveret_host::now();
-        let mut views = self.gather(QueueQuery::Views, self.views());
+        let mut views = self.ask_all(&Views).concat();
         if self.queues.cluster().is_none() {
             return views;
         }
@@ -68,13 +66,14 @@ impl QueueReports {
             if seen.contains(&queue.id.0) || left().is_zero() {
                 continue;
             }
-            self.queues.ask_leader(&queue, left(), |peer| {
-                let more = match peer {
-                    Some(peer) => self.ask_peer(peer, QueueQuery::Views, left())?,
-                    None => self.views(),
-                };
-                views.extend(more.into_iter().filter(|view| seen.insert(view.id)));
-                seen.contains(&queue.id.0).then_some(())
+            self.queues.retry_on_leader(&queue, left(), &mut |leader| {
+                let more = self.queues.nodes().ask(self, leader, &Views, left());
+                views.extend(
+                    more.into_iter()
+                        .flatten()
+                        .filter(|view| seen.insert(view.id)),
+                );
+                seen.contains(&queue.id.0)
             });
         }
         views
@@ -98,15 +97,10 @@ impl QueueReports {
     /// threads must not call it.
     pub fn view_everywhere(&self, queue: &QueueInfo) -> Option<QueueView> {
         let id = queue.id.0;
-        let group = match self.queues.group_handle(queue.group)? {
-            GroupHandle::Local(_, group) => return group.view(id),
-            GroupHandle::Replicated(group) => group,
-        };
-        let query = QueueQuery::View {
-            group: queue.group,
-            queue: id,
-        };
-        self.ask_leader(queue, query, || group.replica().view(id))
+        match self.queues.group_handle(queue.group)? {
+            GroupHandle::Local(_, group) => group.view(id),
+            GroupHandle::Replicated(_) => self.ask_leader(queue, &View(id, queue.group))?.pop(),
+        }
     }
 
     /// Reads ready messages without removing them, skipping the first `skip`. Returns `None` if
@@ -171,6 +165,6 @@ impl QueueReports {
     /// Like [`Self::stuck_reports`], for all queues of the cluster. Blocks, so runtime threads
     /// must not call it.
     pub fn stuck_reports_everywhere(&self) -> BTreeMap<QueueId, StuckReport> {
-        self.gather(QueueQuery::Stuck, self.stuck_reports())
+        self.ask_all(&Stuck).concat()
     }
 }

@@ -8,9 +8,9 @@ use leveret_stats::RetryReport;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
+use super::peers::Retries;
 use crate::QueueReports;
 use crate::queues::changes::changed_in;
-use crate::replicas::rpc::QueueQuery;
 
 /// The queues of each group that had waiting messages at its cursor. A report visits only these and
 /// the queues that have changed. The lock is taken after the group's.
@@ -64,7 +64,7 @@ impl QueueReports {
     /// not call it.
     pub fn retry_reports_everywhere(&self) -> FxHashMap<QueueId, RetryReport> {
         if self.may_have_retries() {
-            self.gather(QueueQuery::Retries, self.retry_reports())
+            self.ask_all(&Retries).concat()
         } else {
             FxHashMap::default()
         }

@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::filter::{Death, Filter, PROPERTY_NAMES, property_named, property_number};
 use self::scan::Outcome;
 pub(crate) use self::scan::{Content, Found, Group, Mode, Page, Scan, State, add_group};
-use crate::replicas::rpc::{AdminRequest, PeerRequest, REQUEST_TIMEOUT};
+use crate::replicas::rpc::REQUEST_TIMEOUT;
+use crate::replicas::rpc::query::Binary;
 use crate::{Base, Queues};
 
 /// The most bytes of one body in a page. A longer body takes several steps.
@@ -42,6 +43,14 @@ pub(crate) struct Removal {
 enum Step {
     Scan(Box<Scan>),
     Remove(Removal),
+}
+
+crate::queries! {
+    /// Runs a step on a queue's leader. Without an answer, the caller repeats it.
+    pub(crate) struct SearchStep(u64, Step);
+    fn answer(&self, finder: &Finder) -> Option<Outcome> as Binary {
+        finder.run_here(QueueId(self.0), &self.1)
+    }
 }
 
 /// A failure that a later attempt may not have.
@@ -71,7 +80,7 @@ impl Finder {
         let body = 0..scan.body.end.min(BODY_PART_BYTES);
         let mut page = self.run(
             queue,
-            &Step::Scan(Box::new(Scan {
+            Step::Scan(Box::new(Scan {
                 body,
                 ..scan.clone()
             })),
@@ -109,7 +118,7 @@ impl Finder {
             scan.body = asked..max.min(asked.saturating_add(BODY_PART_BYTES));
             scan.mode = Mode::AnyState;
             asked = scan.body.end;
-            match self.run(queue, &Step::Scan(Box::new(scan)))?.found.pop() {
+            match self.run(queue, Step::Scan(Box::new(scan)))?.found.pop() {
                 Some(part) if part.size == found.size => body.extend_from_slice(&part.content.body),
                 _ => return Ok(false),
             }
@@ -120,22 +129,14 @@ impl Finder {
 
     /// Returns once the messages have left for good.
     pub fn remove(&self, queue: &QueueInfo, removal: Removal) -> Result<(), Refusal> {
-        self.run(queue, &Step::Remove(removal)).map(drop)
+        self.run(queue, Step::Remove(removal)).map(drop)
     }
 
-    fn run(&self, queue: &QueueInfo, step: &Step) -> Result<Page, Refusal> {
+    fn run(&self, queue: &QueueInfo, step: Step) -> Result<Page, Refusal> {
         /// Exceeds a failover, and the reservation of a job whose node has failed.
         const TIMEOUT: Duration = Duration::from_secs(30);
-        let outcome = self.queues.ask_leader(queue, TIMEOUT, |peer| {
-            let Some(peer) = peer else {
-                return self.run_here(queue, step);
-            };
-            let json = serde_json::to_vec(&(queue.id.0, step)).ok()?;
-            let request = PeerRequest::Admin(AdminRequest::SearchStep(&json));
-            let rpc = &self.queues.cluster()?.rpc;
-            scan::decode(rpc.ask(peer, &request, REQUEST_TIMEOUT)?)
-        });
-        match outcome {
+        let step = SearchStep(queue.id.0, step);
+        match (self.queues).ask_leader(self, queue, &step, TIMEOUT, REQUEST_TIMEOUT) {
             Some(outcome) => outcome.map_err(unavailable),
             None if self.base.topology().queue_by_id(queue.id).is_none() => {
                 Err(Refusal::not_found(queue.resource()))
@@ -147,9 +148,9 @@ impl Finder {
         }
     }
 
-    fn run_here(&self, queue: &QueueInfo, step: &Step) -> Option<Outcome> {
+    fn run_here(&self, id: QueueId, step: &Step) -> Option<Outcome> {
         // The queue may have moved to another group since the caller found it.
-        let queue = &self.base.topology().queue_by_id(queue.id).cloned()?;
+        let queue = &self.base.topology().queue_by_id(id).cloned()?;
         // A deposed leader would miss the latest changes.
         if self
             .queues
@@ -162,13 +163,6 @@ impl Finder {
             Step::Scan(scan) => self.scan_here(queue, scan),
             Step::Remove(removal) => self.remove_here(queue, removal),
         }
-    }
-
-    /// Runs a peer's step. Returns `None` if it is malformed, or if the peer is to repeat it.
-    pub fn answer(&self, json: &[u8]) -> Option<Vec<u8>> {
-        let (id, step) = serde_json::from_slice(json).ok()?;
-        let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
-        scan::encode(self.run_here(&queue, &step)?)
     }
 
     /// Polls `is_done` with backoff. Returns `false` after `timeout`, or when the node stops.
@@ -186,34 +180,5 @@ impl Finder {
             leveret_host::thread::sleep(pause.min(left));
         }
         true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The JSON was printed by the enums of f5272a5a, for the same values.
-    #[test]
-    fn steps_have_the_bytes_of_release_0_4_0() {
-        let samples = [
-            Step::Scan(Box::new(Scan::new(Filter::default(), 64))),
-            Step::Remove(Removal {
-                job: 3,
-                messages: vec![(4, 5)],
-                is_move: true,
-            }),
-        ];
-        for sample in samples {
-            let released = match sample {
-                Step::Scan(..) => {
-                    r#"{"Scan":{"filter":{"ids":null,"headers":{},"properties":{},"routing_key":null,"exchange":null,"body":null,"older_than_ms":null,"newer_than_ms":null,"reason":null,"origin":null},"seqs":{"start":0,"end":18446744073709551615},"limit":18446744073709551615,"body":{"start":0,"end":64},"elapsed_ms":0,"mode":"Waiting"}}"#
-                }
-                Step::Remove(..) => r#"{"Remove":{"job":3,"messages":[[4,5]],"is_move":true}}"#,
-            };
-            assert_eq!(serde_json::to_string(&sample).unwrap(), released);
-            let decoded: Step = serde_json::from_str(released).unwrap();
-            assert_eq!(serde_json::to_string(&decoded).unwrap(), released);
-        }
     }
 }

@@ -7,6 +7,7 @@ use leveret_queue::Seq;
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
+use crate::replicas::rpc::query::{Binary, Codec, Form};
 
 /// A request for the next matches in a queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -150,32 +151,34 @@ pub(crate) struct Page {
 }
 
 /// A leader's answer: a page, or the reason for a failure that a retry does not end.
-pub(super) type Outcome = Result<Page, String>;
+pub(crate) type Outcome = Result<Page, String>;
 
-/// Encodes the JSON of `outcome` and then the parts of each match, all with a `u32` length.
-pub(super) fn encode(outcome: Outcome) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
-    let mut put = |part: &[u8]| {
-        out.extend_from_slice(&(part.len() as u32).to_le_bytes());
-        out.extend_from_slice(part);
-    };
-    put(&serde_json::to_vec(&outcome).ok()?);
-    for mut found in outcome.into_iter().flat_map(|page| page.found) {
-        found.content.parts().into_iter().for_each(|part| put(part));
-    }
-    Some(out)
-}
-
-pub(super) fn decode(mut bytes: Bytes) -> Option<Outcome> {
-    let mut take = || {
-        let length = bytes.try_get_u32_le().ok()? as usize;
-        (length <= bytes.len()).then(|| bytes.split_to(length))
-    };
-    let mut outcome: Outcome = serde_json::from_slice(&take()?).ok()?;
-    for found in outcome.iter_mut().flat_map(|page| &mut page.found) {
-        for part in found.content.parts() {
-            *part = take()?;
+/// The JSON of the outcome and then the parts of each match, all with a `u32` length.
+impl Codec<Outcome> for Binary {
+    fn encode(outcome: Outcome, _: Form) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        let mut put = |part: &[u8]| {
+            out.extend_from_slice(&(part.len() as u32).to_le_bytes());
+            out.extend_from_slice(part);
+        };
+        put(&serde_json::to_vec(&outcome).ok()?);
+        for mut found in outcome.into_iter().flat_map(|page| page.found) {
+            found.content.parts().into_iter().for_each(|part| put(part));
         }
+        Some(out)
     }
-    Some(outcome)
+
+    fn decode(mut bytes: Bytes, _: Form) -> Option<Outcome> {
+        let mut take = || {
+            let length = bytes.try_get_u32_le().ok()? as usize;
+            (length <= bytes.len()).then(|| bytes.split_to(length))
+        };
+        let mut outcome: Outcome = serde_json::from_slice(&take()?).ok()?;
+        for found in outcome.iter_mut().flat_map(|page| &mut page.found) {
+            for part in found.content.parts() {
+                *part = take()?;
+            }
+        }
+        Some(outcome)
+    }
 }

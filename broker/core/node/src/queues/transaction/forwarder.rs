@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::Queues;
-use crate::replicas::rpc::NodeQuery;
+use crate::replicas::rpc::query::LIST_TIMEOUT;
 
 /// How often the task checks the parts that wait, and the items that wait for the metadata.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -99,6 +99,15 @@ impl Forwarder {
     pub fn group_changed(&self, group: GroupId) {
         self.changed.lock().insert(group);
         self.wakeup.notify();
+    }
+}
+
+crate::queries! {
+    /// The queues for which the node has stalled parts of transactions.
+    pub(crate) struct StalledParts;
+    fn answer(&self, queues: &Queues) -> Option<Vec<(QueueId, WaitingParts)>> {
+        let stalled = queues.waiting_parts(STALL_TIMEOUT).into_iter();
+        Some(stalled.map(|((_, queue), parts)| (queue, parts)).collect())
     }
 }
 
@@ -323,24 +332,11 @@ impl Queues {
         waiting
     }
 
-    /// This node's answer to [`NodeQuery::WaitingParts`].
-    pub(crate) fn own_stalled_parts(&self) -> Vec<(QueueId, WaitingParts)> {
-        let stalled = self.waiting_parts(STALL_TIMEOUT).into_iter();
-        stalled.map(|((_, queue), parts)| (queue, parts)).collect()
-    }
-
     /// The parts that have waited for a second or more, on all reachable nodes. Blocks.
     pub fn stalled_parts(&self) -> BTreeMap<QueueId, WaitingParts> {
-        let mut reports = self.own_stalled_parts();
-        if let Some(cluster) = self.cluster()
-            && leveret_bytes::ClusterFeature::AtomicTransactions.is_in(self.base.cluster_version())
-        {
-            let answers =
-                (cluster.rpc).query_all::<Vec<(QueueId, WaitingParts)>>(&NodeQuery::WaitingParts);
-            reports.extend(answers.into_iter().flat_map(|(_, report)| report));
-        }
+        let answers = self.nodes().ask_all(self, &StalledParts, LIST_TIMEOUT);
         let mut by_queue = BTreeMap::<QueueId, WaitingParts>::new();
-        for (queue, parts) in reports {
+        for (queue, parts) in answers.concat() {
             let sum = by_queue.entry(queue).or_default();
             sum.transactions += parts.transactions;
             sum.bytes += parts.bytes;

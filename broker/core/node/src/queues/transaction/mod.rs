@@ -26,6 +26,7 @@ use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
 pub(super) use self::delete::ConditionalDelete;
+pub(crate) use self::forwarder::StalledParts;
 pub use self::forwarder::WaitingParts;
 pub use self::pause::CommitPause;
 use crate::clients::pending_reply::{Answer, PendingReply};

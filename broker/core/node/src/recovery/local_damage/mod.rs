@@ -34,6 +34,7 @@ use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
 
 use self::ledger::Ledger;
+pub(crate) use self::reports::DamageReports;
 use crate::replicas::mode::{MemberPart, Mode};
 use crate::{Base, Queues};
 

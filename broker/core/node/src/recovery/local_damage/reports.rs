@@ -3,7 +3,15 @@
 use leveret_stats::DamageReport;
 
 use crate::recovery::local_damage::{DamageError, Scrubber};
-use crate::replicas::rpc::NodeQuery;
+use crate::replicas::rpc::query::LIST_TIMEOUT;
+
+crate::queries! {
+    /// The node's report. With `acknowledge`, the node then acknowledges its losses.
+    pub(crate) struct DamageReports { acknowledge: bool }
+    fn answer(&self, scrubber: &Scrubber) -> Option<DamageReport> {
+        Some(scrubber.damage.report_damage(self.acknowledge))
+    }
+}
 
 impl Scrubber {
     /// The reports of this node and of the peers that answer. Blocks.
@@ -28,18 +36,10 @@ impl Scrubber {
         }
     }
 
-    /// This node's report. With `acknowledge`, the node then acknowledges its losses.
-    pub(crate) fn own_report(&self, acknowledge: bool) -> DamageReport {
-        self.damage.report_damage(acknowledge)
-    }
-
     fn ask_about_damage(&self, acknowledge: bool) -> Vec<DamageReport> {
-        let mut reports = vec![self.own_report(acknowledge)];
-        if let Some(cluster) = self.mode.member() {
-            let query = NodeQuery::Damage { acknowledge };
-            let answers = cluster.rpc.query_all::<DamageReport>(&query);
-            reports.extend(answers.into_iter().map(|(_, report)| report));
-        }
+        let query = DamageReports { acknowledge };
+        let answers = self.mode.nodes().ask_all(self, &query, LIST_TIMEOUT);
+        let mut reports = Vec::from_iter(answers.values());
         reports.sort_by(|a, b| a.node.cmp(&b.node));
         reports
     }

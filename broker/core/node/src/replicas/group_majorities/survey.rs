@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use super::Majorities;
 use super::view::{GroupView, Obstacle};
 use crate::replicas::groups::member_ids::{METADATA_VOTERS_MAX, member};
-use crate::replicas::rpc::PeerRequest;
 
 /// The pause between two rounds.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,7 +40,7 @@ impl Progress {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Answer {
+pub(crate) struct Answer {
     /// The replicas that can vote.
     replicas: BTreeMap<GroupId, Progress>,
     /// The node is waiting in `prepare_stop`.
@@ -49,6 +48,14 @@ struct Answer {
     /// The node stops if its peers do. A node whose newest version is 9 omits this field.
     #[serde(default)]
     is_ready_to_stop: bool,
+}
+
+crate::queries! {
+    /// How far the node's replicas have applied their logs.
+    pub(crate) struct SurveyRound;
+    fn answer(&self, majorities: &Majorities) -> Option<Answer> {
+        Some(majorities.own_answer())
+    }
 }
 
 /// The answers of the last round by node, and each group's mark.
@@ -169,11 +176,6 @@ impl Majorities {
         }
     }
 
-    /// Answers a peer's survey.
-    pub(crate) fn answer_survey(&self) -> Option<Vec<u8>> {
-        serde_json::to_vec(&self.own_answer()).ok()
-    }
-
     /// Surveys the peers until `is_final` accepts the views or `timeout` has passed, and returns
     /// the last views. Blocks: do not call on a runtime thread.
     pub(crate) fn survey(
@@ -193,13 +195,11 @@ impl Majorities {
         let (begun, mut survey) = (leveret_host::now(), Survey::default());
         loop {
             let left = timeout.saturating_sub(begun.age());
-            let asked = self.rpc.send_to_all(&PeerRequest::Survey);
+            let asked = self.rpc.nodes().send_to_peers(&SurveyRound);
             let answers = asked.wait((left / 2).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX));
-            survey.answers = answers
-                .into_iter()
-                .filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)))
-                .chain([(self.groups.id(), self.own_answer())])
-                .collect();
+            // This node answers last, so that it has had the time to reach the peers' marks.
+            let own = (self.groups.id(), self.own_answer());
+            survey.answers = answers.0.into_iter().chain([own]).collect();
             for group in self.group_ids() {
                 if let Some(mark) = survey.foremost(group).map(Progress::position) {
                     survey.marks.entry(group).or_insert(mark);

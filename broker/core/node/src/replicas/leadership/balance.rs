@@ -13,7 +13,7 @@ use litemap::LiteMap;
 
 use crate::replicas::leadership::placed_plan::{LedGroup, next_handover};
 use crate::replicas::leadership::{Leadership, POLL_INTERVAL, handover};
-use crate::replicas::rpc::PeerRequest;
+use crate::replicas::rpc::query::{Binary, Codec, Form, LIST_TIMEOUT};
 
 /// How long an operator's request waits for one transfer before it re-evaluates the balance.
 const TRANSFER_WAIT: Duration = Duration::from_secs(1);
@@ -48,19 +48,31 @@ pub(crate) enum BalanceStep {
 /// The one-byte response to a request to transfer one leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-enum BalanceResponse {
+pub(crate) enum BalanceResponse {
     Balanced = 0,
     Later = 1,
     Transferred = 2,
 }
 
-impl BalanceResponse {
-    fn of(answer: &[u8]) -> BalanceResponse {
-        match answer {
+impl Codec<BalanceResponse> for Binary {
+    fn encode(response: BalanceResponse, _: Form) -> Option<Vec<u8>> {
+        Some(vec![response as u8])
+    }
+
+    fn decode(bytes: bytes::Bytes, _: Form) -> Option<BalanceResponse> {
+        Some(match bytes[..] {
             [0] => BalanceResponse::Balanced,
             [2] => BalanceResponse::Transferred,
             _ => BalanceResponse::Later,
-        }
+        })
+    }
+}
+
+crate::queries! {
+    /// Makes the node transfer one leadership if it has too many.
+    pub(crate) struct BalanceLeaders;
+    fn answer(&self, leadership: &Leadership) -> Option<BalanceResponse> as Binary {
+        leadership.rpc.block_on(leadership.balance_and_wait())
     }
 }
 
@@ -320,12 +332,6 @@ impl Leadership {
         BalanceResponse::Transferred
     }
 
-    /// Handles [`PeerRequest::BalanceLeaders`]. Blocks: do not call on a runtime thread.
-    pub(crate) fn handle_balance_request(&self) -> Option<Vec<u8>> {
-        let response = self.rpc.block_on(self.balance_and_wait())?;
-        Some(vec![response as u8])
-    }
-
     /// Makes all nodes transfer leaderships, one at a time, until they are balanced. Returns the
     /// number of transfers. Blocks: do not call on a runtime thread.
     ///
@@ -338,16 +344,12 @@ impl Leadership {
             if let Some(reason) = self.detector.missing_majority() {
                 return Err(RebalanceError::NoMajority(reason));
             }
-            let own = self.handle_balance_request();
-            let others = self.rpc.ask_all(&PeerRequest::BalanceLeaders);
-            let others = others.iter().map(|(_, answer)| &**answer);
-            let response = own
-                .as_deref()
-                .into_iter()
-                .chain(others)
-                .map(BalanceResponse::of);
+            let responses = self
+                .rpc
+                .nodes()
+                .ask_all(self, &BalanceLeaders, LIST_TIMEOUT);
             let (mut balanced, mut moved) = (true, 0);
-            for response in response {
+            for response in responses.values() {
                 balanced &= response == BalanceResponse::Balanced;
                 moved += usize::from(response == BalanceResponse::Transferred);
             }

@@ -26,6 +26,7 @@ use crate::replicas::groups::{Groups, Holders, HostedGroup};
 use crate::replicas::leadership::balance::TransferHistory;
 use crate::replicas::rpc::PeerRpc;
 
+pub(crate) use self::balance::BalanceLeaders;
 pub(crate) use roles::Roles;
 
 /// Poll interval for conditions that should hold soon.

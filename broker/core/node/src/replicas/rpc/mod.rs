@@ -4,15 +4,15 @@
 //! state that no Raft group holds: direct reply-to messages, limits and operator queries. Every
 //! request completes: with a response, or with `None` once the connection to the peer is lost.
 
-mod codec;
 mod connections;
 mod direct_reply;
 mod frames;
 pub(crate) mod kind;
 mod pending;
-mod queries;
+pub mod query;
 mod request;
 pub(crate) mod sequence;
+pub(crate) mod version_10;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,21 +27,19 @@ use tokio::runtime::Handle;
 use crate::Base;
 use crate::replicas::ids::LinkId;
 
-pub(crate) use codec::EncodedRequest;
 pub(crate) use direct_reply::decode_reply;
 pub(crate) use frames::{decode_leader, encode_epoch, push_parts};
 pub(crate) use pending::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
-pub use request::{AdminRequest, CallQuery, NodeQuery};
-pub(crate) use request::{CheckRequest, PeerRequest, QueueQuery, QuietClients};
+pub(crate) use request::{PeerRequest, QuietClients, WireQuery};
 
-/// Executes a peer's admin request. It may block.
-pub(crate) type AdminCallback = Arc<dyn Fn(AdminRequest<'_>) -> Option<Vec<u8>> + Send + Sync>;
+/// Answers a peer's query. It may block.
+pub(crate) type QueryCallback = Arc<dyn Fn(WireQuery) -> Option<Vec<u8>> + Send + Sync>;
 
 /// The connections to the peers, and the means to serve them.
 pub(crate) struct PeerNetwork {
     pub peers: Peers,
     pub runtime: Handle,
-    pub admin: AdminCallback,
+    pub on_query: QueryCallback,
 }
 
 /// Sends frames and requests to the other nodes, and knows their names.

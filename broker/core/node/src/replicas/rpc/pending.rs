@@ -11,7 +11,7 @@ use leveret_cluster::wire::sender::Lane;
 use parking_lot::Mutex;
 
 use crate::replicas::ids::RequestId;
-use crate::replicas::rpc::{EncodedRequest, PeerRequest, PeerRpc, kind};
+use crate::replicas::rpc::{PeerRequest, PeerRpc, kind};
 
 /// Callback for a response. It gets `None` if the peer is unreachable or has no response.
 pub(crate) type OnResponse = Box<dyn FnOnce(Option<Bytes>) + Send>;
@@ -22,10 +22,7 @@ const RESPONSE_BYTES_MAX: usize = 48 << 20;
 /// Maximum number of requests in flight.
 const IN_FLIGHT_MAX: usize = 65_536;
 /// Timeout for a request to one node, or a command to all, when a reachable node does not respond.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for listings, which can show the other nodes' results, and for requests that are
-/// retried.
-const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 struct Inner {
@@ -112,37 +109,9 @@ impl PendingResponses {
 impl PeerRpc {
     /// Sends a request to a peer. The callback may run on any thread.
     pub(crate) fn send(&self, node: u64, request: &PeerRequest<'_>, on_done: OnResponse) {
-        match request.encode() {
-            Some(request) => self.send_encoded(node, request, on_done),
-            None => on_done(None),
-        }
-    }
-
-    /// Sends a request to a peer and waits for the response. Returns `None` on failure or timeout.
-    /// Blocks: do not call on a thread that serves connections.
-    pub(crate) fn ask(
-        &self,
-        node: u64,
-        request: &PeerRequest<'_>,
-        timeout: Duration,
-    ) -> Option<Bytes> {
-        self.ask_encoded(node, request.encode()?, timeout)
-    }
-
-    /// Sends a request to all reachable peers and waits for the responses. Blocks: do not call on a
-    /// thread that serves connections.
-    pub(crate) fn ask_all(&self, request: &PeerRequest<'_>) -> Vec<(u64, Bytes)> {
-        request
-            .encode()
-            .map_or_else(Vec::new, |request| self.ask_all_encoded(&request))
-    }
-
-    /// Sends a request to all reachable peers without waiting.
-    pub(crate) fn send_to_all(&self, request: &PeerRequest<'_>) -> PendingResponses {
-        self.fan_out(&|node, on_done| self.send(node, request, on_done))
-    }
-
-    pub(crate) fn send_encoded(&self, node: u64, request: EncodedRequest<'_>, on_done: OnResponse) {
+        let Some((code, head, tail)) = request.encode() else {
+            return on_done(None);
+        };
         let Some(link) = self.link(node) else {
             return on_done(None);
         };
@@ -154,16 +123,16 @@ impl PeerRpc {
         // registering the request: the failure detector then fails it if the peer times out later.
         let is_reachable = request.is_urgent() || self.state(node) == PeerState::Up;
         if !is_reachable
-            && request.is_for_operators()
+            && !request.is_always_sent()
             && let Some(on_done) = self.requests.take(node, id)
         {
             return on_done(None);
         }
         let mut bytes = id.0.to_le_bytes().to_vec();
-        bytes.push(request.code);
-        bytes.extend_from_slice(&request.body);
+        bytes.push(code);
+        bytes.extend_from_slice(&head);
         if !request.is_urgent() {
-            let is_sent = self.push_on(&link, kind::REQUEST, METADATA_GROUP, bytes, request.tail);
+            let is_sent = self.push_on(&link, kind::REQUEST, METADATA_GROUP, bytes, Some(tail));
             // A direct reply may still arrive, but its publisher must not wait for it.
             if !(is_reachable && is_sent)
                 && let Some(on_done) = self.requests.take(node, id)
@@ -180,17 +149,8 @@ impl PeerRpc {
         }
     }
 
-    pub(crate) fn ask_all_encoded(&self, request: &EncodedRequest<'_>) -> Vec<(u64, Bytes)> {
-        let timeout = if request.has_short_timeout() {
-            LIST_TIMEOUT
-        } else {
-            REQUEST_TIMEOUT
-        };
-        self.fan_out(&|node, on_done| self.send_encoded(node, request.clone(), on_done))
-            .wait(timeout)
-    }
-
-    fn fan_out(&self, send: &dyn Fn(u64, OnResponse)) -> PendingResponses {
+    /// Sends a request to all reachable peers without waiting.
+    pub(crate) fn send_to_all(&self, request: &PeerRequest<'_>) -> PendingResponses {
         let (sender, responses) = crossbeam_channel::unbounded();
         let mut asked = 0;
         for node in self.others() {
@@ -200,15 +160,17 @@ impl PeerRpc {
                 // The caller may have timed out.
                 let _ = sender.send((node, answer));
             };
-            send(node, Box::new(on_done));
+            self.send(node, request, Box::new(on_done));
         }
         PendingResponses { asked, responses }
     }
 
-    pub(crate) fn ask_encoded(
+    /// Sends a request to a peer and waits for the response. Returns `None` on failure or timeout.
+    /// Blocks: do not call on a thread that serves connections.
+    pub(crate) fn ask(
         &self,
         node: u64,
-        request: EncodedRequest<'_>,
+        request: &PeerRequest<'_>,
         timeout: Duration,
     ) -> Option<Bytes> {
         let (sender, responses) = crossbeam_channel::bounded(1);
@@ -216,7 +178,7 @@ impl PeerRpc {
             // The caller may have timed out.
             let _ = sender.send(answer);
         };
-        self.send_encoded(node, request, Box::new(on_response));
+        self.send(node, request, Box::new(on_response));
         leveret_host::sync::receive(&responses, timeout).flatten()
     }
 

@@ -1,15 +1,33 @@
-//! The requests between nodes, with one variant for each meaning. `codec` has their bytes.
+//! The requests between nodes, and their bytes: a code, and a body.
+//!
+//! A request has a code of its own if a client or a lease waits for it, or if its handler needs the
+//! sender or the order of the connection. Everything else is a [query](super::query).
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
-use leveret_audit::Entry;
-use leveret_calls::Cursor;
-use leveret_cluster::GroupId;
+use bytes::Bytes;
 use leveret_queue::{Message, QueueId};
-use leveret_replication::digests::CheckId;
-use leveret_topology::{Name, OwnerId};
-use serde::{Deserialize, Serialize};
+use leveret_topology::OwnerId;
+
+use super::direct_reply::{decode_reply, encode_reply};
+use super::query::Form;
+use super::version_10;
+
+// The codes 2 to 7, 9 and 20 are those of version 10's queries. Do not use them again.
+const REPLY: u8 = 1;
+const LEASE: u8 = 8;
+const CLOCK: u8 = 10;
+const DELIVER: u8 = 11;
+const IN_USE: u8 = 12;
+const OWNER: u8 = 13;
+const STANDALONE: u8 = 14;
+/// `length u8`, the query's name, then its body.
+const QUERY: u8 = 15;
+const PAUSE_HISTORY: u8 = 40;
+const RESUME_HISTORY: u8 = 41;
+
+/// The first byte of a beat.
+const BEAT: &[u8] = &[1];
 
 /// A request to a peer. The response to a yes-or-no question is one byte, which is 1 for yes.
 #[cfg_attr(test, derive(Debug))]
@@ -39,119 +57,107 @@ pub(crate) enum PeerRequest<'a> {
     ResumeHistory { queue: QueueId, bind: OwnerId },
     /// Announces that the sender is being forced standalone, and asks whether the receiver is too.
     ForcedStandalone,
-    /// Asks the node to transfer one leadership if it has too many.
-    BalanceLeaders,
-    /// A request of a move's driver, which `membership/moves/requests.rs` encodes.
-    Move(&'a [u8]),
-    /// Asks for the digests of the node's replicas. Returns them in JSON.
-    CheckMirrors(CheckRequest),
-    /// Asks how far the node's replicas have applied their logs. Returns JSON.
-    Survey,
-    /// Asks for statistics of the node's queues.
-    Queues(QueueQuery),
-    /// A request for the node's admin handler.
-    Admin(AdminRequest<'a>),
+    /// A query, which the node decodes and answers on a blocking thread.
+    Query(WireQuery),
 }
 
-/// A request to run one check of `check_mirrors` on the given groups.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct CheckRequest {
-    pub id: CheckId,
-    pub groups: Vec<GroupId>,
-    pub within_ms: u64,
-}
-
-/// A query about the queues that a node leads. `queues/reports/codec.rs` encodes the answers.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum QueueQuery {
-    /// The stats snapshots of all queues.
-    Views,
-    /// The stats snapshot of one queue.
-    View { group: GroupId, queue: QueueId },
-    /// The length that counts towards a queue's limits.
-    Length { group: GroupId, queue: QueueId },
-    /// The messages that wait for a delayed retry.
-    Retries,
-    /// The dead letters and due messages that cannot enter their targets.
-    Stuck,
-    /// The age of the oldest message of each queue, or of `only` one.
-    OldestAges { only: Option<QueueId> },
-    /// The `limit` largest and the `limit` longest blocked message keys of a queue.
-    KeyListing { queue: QueueId, limit: usize },
-    /// The queues that have a full key index, or a key that has been failing for `held_ms`.
-    KeyProblems { held_ms: u64 },
-    /// The number of messages in each of the node's replicas, including its followers.
-    ReplicaLengths,
-}
-
-/// An operator's request to a peer. Each holds JSON, which may be long and whose type belongs to a
-/// higher layer. The handler therefore parses it, on a blocking thread.
-#[derive(Clone, Copy)]
+/// An encoded query.
 #[cfg_attr(test, derive(Debug))]
-pub enum AdminRequest<'a> {
-    /// A CLI command addressed to the node, as if it had arrived on the node's control socket.
-    Command(&'a [u8]),
-    /// The node's part of a CLI command that runs on all nodes.
-    CommandPart(&'a [u8]),
-    /// A [`NodeQuery`], or a query of the binary or of federation.
-    Query(&'a [u8]),
-    /// A step of a search, for the queue's leader.
-    SearchStep(&'a [u8]),
-    /// A query of the message tools that every node answers for itself.
-    ToolQuery(&'a [u8]),
+pub(crate) struct WireQuery {
+    pub name: Cow<'static, str>,
+    pub body: Bytes,
+    pub form: Form,
 }
 
-/// An operator's query that this crate answers. The names are part of the wire format.
-#[derive(Serialize, Deserialize)]
-pub enum NodeQuery {
-    /// Returns the node's `DamageReport`.
-    Damage {
-        /// The node then acknowledges its losses.
-        acknowledge: bool,
-    },
-    /// Returns a list of `DedupReport`.
-    Deduplication {
-        /// The virtual host of the queues.
-        vhost: String,
-    },
-    /// A query of the view of calls.
-    Calls(CallQuery),
-    /// Returns the node's `AccountReport`.
-    TotalAccount,
-    /// Returns the node's `AccountReport` of one queue.
-    QueueAccount(GroupId, QueueId),
-    /// Returns the matching entries of the node's audit trail.
-    AuditList(leveret_audit::Query),
-    /// Adds the sender's entries to the node's audit trail. Returns an empty list.
-    AuditCopy(Vec<Entry>),
-    /// Returns the queues that have stalled parts of transactions, each with its `WaitingParts`.
-    /// From cluster version 10 on.
-    WaitingParts,
-    /// Returns the node's `OldPasswordClient`s of one user, or of all. From cluster version 10 on.
-    OldPasswordClients(Option<String>),
-}
+impl<'a> PeerRequest<'a> {
+    /// Whether the request and its response overtake queued publishes. The requester continues
+    /// without a response, or retries.
+    pub(super) fn is_urgent(&self) -> bool {
+        matches!(self, Self::Beat { .. } | Self::Clock | Self::InUse { .. })
+    }
 
-/// A query of the view of calls. A node gives no answer about a view that is off.
-#[derive(Serialize, Deserialize)]
-pub enum CallQuery {
-    /// Returns the `Feed` of each of these virtual hosts, by name.
-    Feeds(BTreeMap<Name, Cursor>),
-    /// Returns the node's `NodeReport`.
-    Report {
-        /// The virtual host.
-        vhost: Name,
-        /// The message id or request id to look up.
-        id: Option<String>,
-    },
-    /// Returns the node's `NodeTroubles`.
-    Stalls {
-        /// The virtual host.
-        vhost: Name,
-        /// The age of the oldest timeout that counts.
-        window_s: u64,
-        /// Always true. A node at version 9 needs it to answer in this form.
-        lists_calls: bool,
-    },
+    /// Whether the request is sent even to a peer that is unreachable.
+    pub(super) fn is_always_sent(&self) -> bool {
+        matches!(
+            self,
+            Self::HasReplyConsumer { .. } | Self::DeliverReply { .. } | Self::IsOpen(_)
+        )
+    }
+
+    /// The code, the start of the body, and its rest, which is not copied. Returns `None` if the
+    /// token of a direct reply is longer than 255 bytes.
+    pub(super) fn encode(&self) -> Option<(u8, Vec<u8>, Bytes)> {
+        let (code, body) = match self {
+            Self::Beat { offers } => (LEASE, [BEAT, offers].concat()),
+            Self::Clock => (CLOCK, Vec::new()),
+            Self::InUse { user, vhost } => (IN_USE, serde_json::to_vec(&(user, vhost)).ok()?),
+            Self::IsOpen(owner) => (OWNER, owner.0.to_le_bytes().to_vec()),
+            Self::HasReplyConsumer { token } => (REPLY, token.as_bytes().to_vec()),
+            Self::DeliverReply { token, message } => {
+                let (head, message) = encode_reply(token, message)?;
+                return Some((DELIVER, head, message));
+            }
+            Self::PauseHistory { queue, bind } => {
+                (PAUSE_HISTORY, serde_json::to_vec(&(queue, bind.0)).ok()?)
+            }
+            Self::ResumeHistory { queue, bind } => {
+                (RESUME_HISTORY, serde_json::to_vec(&(queue, bind.0)).ok()?)
+            }
+            Self::ForcedStandalone => (STANDALONE, Vec::new()),
+            Self::Query(query) if query.form == Form::Version10 => version_10::encode(query)?,
+            Self::Query(WireQuery { name, body, .. }) => {
+                let head = [&[u8::try_from(name.len()).ok()?], name.as_bytes()].concat();
+                return Some((QUERY, head, body.clone()));
+            }
+        };
+        Some((code, body, Bytes::new()))
+    }
+
+    /// Returns `None` for an unknown code or a malformed body. A malformed name or connection id
+    /// stands for one that does not exist.
+    pub(crate) fn decode(code: u8, body: &'a Bytes) -> Option<Self> {
+        Some(match code {
+            LEASE => Self::Beat {
+                offers: body.strip_prefix(BEAT)?,
+            },
+            CLOCK => Self::Clock,
+            IN_USE => {
+                let (user, vhost) = serde_json::from_slice(body).unwrap_or_default();
+                Self::InUse { user, vhost }
+            }
+            OWNER => {
+                let id = body.first_chunk().copied();
+                Self::IsOpen(OwnerId(id.map_or(u128::MAX, u128::from_le_bytes)))
+            }
+            REPLY => Self::HasReplyConsumer {
+                token: std::str::from_utf8(body).unwrap_or_default(),
+            },
+            DELIVER => {
+                let (token, message) = decode_reply(body).ok()?;
+                let message = Cow::Owned(message);
+                Self::DeliverReply { token, message }
+            }
+            PAUSE_HISTORY | RESUME_HISTORY => {
+                let (queue, bind) = serde_json::from_slice(body).ok()?;
+                let bind = OwnerId(bind);
+                match code {
+                    PAUSE_HISTORY => Self::PauseHistory { queue, bind },
+                    _ => Self::ResumeHistory { queue, bind },
+                }
+            }
+            STANDALONE => Self::ForcedStandalone,
+            QUERY => {
+                let (length, rest) = body.split_first()?;
+                let (name, rest) = rest.split_at_checked(usize::from(*length))?;
+                Self::Query(WireQuery {
+                    name: std::str::from_utf8(name).ok()?.to_owned().into(),
+                    body: body.slice_ref(rest),
+                    form: Form::Named,
+                })
+            }
+            _ => Self::Query(version_10::decode(code, body)?),
+        })
+    }
 }
 
 /// A notice about quiet clients, which has no response.
@@ -162,3 +168,20 @@ pub(crate) enum QuietClients {
     /// The sender has a quiet client.
     Present,
 }
+
+impl QuietClients {
+    /// The body of a `QUIET_DELAY` frame.
+    pub(super) fn encode(self) -> [u8; 8] {
+        u64::from(self == Self::Present).to_le_bytes()
+    }
+
+    pub(crate) fn decode(body: &[u8]) -> Option<Self> {
+        Some(match u64::from_le_bytes(*body.first_chunk()?) {
+            0 => Self::Poll,
+            _ => Self::Present,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

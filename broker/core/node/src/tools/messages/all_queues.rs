@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::job::{CALLER_TIMEOUT, DESTINATIONS_MAX};
 use super::jobs::{Order, Status, new_job_number};
-use super::{Caller, Messages, PeerQuery, Result, parse, record};
+use super::{Caller, Messages, QueueJobs, Result, parse, record};
 use crate::queues::reports::contents::QueueCensus;
 use crate::queues::search::unavailable;
 
@@ -40,16 +40,11 @@ impl Messages {
             return Err(Refusal::precondition("the queue's name is empty"));
         }
         let id: String = parse(request)?;
-        let query = PeerQuery::Jobs {
-            cancel: (operation == "cancel").then(|| id.clone()),
-        };
-        let find = |answers: Vec<Value>| {
-            let mut jobs = answers.iter().filter_map(Value::as_array).flatten();
-            jobs.find(|job| job["id"] == id && job["vhost"] == vhost)
-                .cloned()
-        };
-        find(vec![self.answer_here(ALL_QUEUES, &query)])
-            .or_else(|| find(self.ask_everywhere(ALL_QUEUES, &query)))
+        let cancel = (operation == "cancel").then(|| id.clone());
+        let is_wanted = |job: &Value| job["id"] == id && job["vhost"] == vhost;
+        let find = |jobs: Vec<Value>| jobs.into_iter().find(is_wanted);
+        find(self.jobs.report(ALL_QUEUES, cancel.as_deref()))
+            .or_else(|| find(self.ask_all(&QueueJobs(ALL_QUEUES.0, cancel)).concat()))
             .ok_or_else(|| {
                 let text = format!(
                     "vhost '{vhost}' has no job '{id:.32}'. A node forgets such a job when it stops"

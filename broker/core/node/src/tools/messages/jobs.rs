@@ -16,7 +16,7 @@ use super::access::SavedCaller;
 use super::job::{Job, Plan, Progress};
 use super::publish::Destination;
 use super::resume::INTERRUPTED;
-use super::{Caller, Messages, PeerQuery, Result};
+use super::{Caller, Messages, QueueJobs, Result};
 use crate::queues::search::{Filter, unavailable};
 
 /// The limits on the jobs that run on a node, and on those that it remembers.
@@ -369,18 +369,8 @@ impl Messages {
     pub(super) fn list_jobs(&self, queue: &QueueInfo, cancel: Option<&str>) -> Vec<Value> {
         // A job that resumes and ends meanwhile is then in one of the two lists.
         let mut saved = self.saved_statuses(queue);
-        let answers = self.ask_everywhere(
-            queue.id,
-            &PeerQuery::Jobs {
-                cancel: cancel.map(str::to_owned),
-            },
-        );
-        let mut jobs: Vec<Value> = answers
-            .iter()
-            .filter_map(Value::as_array)
-            .flatten()
-            .cloned()
-            .collect();
+        let query = QueueJobs(queue.id.0, cancel.map(str::to_owned));
+        let mut jobs = self.ask_all(&query).concat();
         saved.retain(|status| jobs.iter().all(|job| job["id"] != status.id));
         jobs.extend(saved.iter().map(|status| json!(status)));
         jobs.sort_by_key(|job| std::cmp::Reverse(job["started_at"].as_u64()));

@@ -7,18 +7,22 @@ use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
 
 use super::read::{ITEMS_MAX, Query};
-use super::{Messages, PeerQuery, Result};
+use super::{KeyHolders, Messages, Result};
 use crate::queues::reports::message_keys::{Holder, KeyListing, KeyRow};
 use crate::queues::search::unavailable;
 
 impl Messages {
     /// Pairs those of `holders` that are clients of this node with their descriptions.
-    pub(super) fn holders_here(&self, queue: &QueueInfo, holders: &BTreeSet<Holder>) -> Value {
+    pub(super) fn holders_here(
+        &self,
+        queue: &QueueInfo,
+        holders: &BTreeSet<Holder>,
+    ) -> Vec<(Holder, Value)> {
         let group = self.queues.replicated_group(queue.group);
         let node = group.map(|it| it.cluster.groups.id());
         let slots = BTreeSet::from_iter(holders.iter().filter(|it| it.0 == node).map(|it| it.1));
         if slots.is_empty() {
-            return json!([]);
+            return Vec::new();
         }
         let connections = self.base.connections();
         // Only its deliveries reveal the channel of a `basic.get` or of a cancelled consumer.
@@ -49,7 +53,7 @@ impl Messages {
                 }
             }
         }
-        json!(Vec::from_iter(found))
+        Vec::from_iter(found)
     }
 
     fn describe_holders(&self, queue: &QueueInfo, listing: &KeyListing) -> BTreeMap<Holder, Value> {
@@ -58,9 +62,7 @@ impl Messages {
         if holders.is_empty() {
             return BTreeMap::new();
         }
-        let answers = self.ask_everywhere(queue.id, &PeerQuery::Holders(holders));
-        let pairs = |it| serde_json::from_value::<Vec<(Holder, Value)>>(it).unwrap_or_default();
-        answers.into_iter().flat_map(pairs).collect()
+        BTreeMap::from_iter(self.ask_all(&KeyHolders(queue.id.0, holders)).concat())
     }
 
     pub(super) fn list_keys(&self, queue: &QueueInfo, query: &Query) -> Result {

@@ -29,15 +29,14 @@ use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_bytes::ClusterFeature;
 use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::access::Caller;
-use self::all_queues::ALL_QUEUES;
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::queues::reports::message_keys::Holder;
 use crate::queues::search::{Filter, Finder, Scan, unavailable};
-use crate::replicas::rpc::{AdminRequest, PeerRequest};
+use crate::replicas::rpc::REQUEST_TIMEOUT;
+use crate::replicas::rpc::query::{Answers, Query};
 use crate::{Base, MetadataLog, QueueReports, Queues, Rules};
 
 type Result<T = Value> = std::result::Result<T, Refusal>;
@@ -47,12 +46,26 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// The time for which a request waits for a metadata lease.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A question about one queue that every node answers for itself.
-#[derive(Serialize, Deserialize)]
-enum PeerQuery {
-    Jobs { cancel: Option<String> },
-    Unacked { limit: usize },
-    Holders(BTreeSet<Holder>),
+crate::queries! {
+    /// The node's jobs on a queue. It first cancels the job with this id, if there is one.
+    pub(crate) struct QueueJobs(u64, Option<String>);
+    fn answer(&self, tools: &Messages) -> Option<Vec<Value>> {
+        Some(tools.jobs.report(QueueId(self.0), self.1.as_deref()))
+    }
+
+    /// The number of the node's unacknowledged deliveries from a queue, and this many of the oldest.
+    pub(crate) struct Unacked(u64, usize);
+    fn answer(&self, tools: &Messages) -> Option<Value> {
+        let queue = tools.base.topology().queue_by_id(QueueId(self.0)).cloned()?;
+        Some(tools.unacked_here(&queue, self.1))
+    }
+
+    /// Describes those holders of a queue's message keys that are the node's clients.
+    pub(crate) struct KeyHolders(u64, BTreeSet<Holder>);
+    fn answer(&self, tools: &Messages) -> Option<Vec<(Holder, Value)>> {
+        let queue = tools.base.topology().queue_by_id(QueueId(self.0)).cloned()?;
+        Some(tools.holders_here(&queue, &self.1))
+    }
 }
 
 /// The message tools of a node.
@@ -62,7 +75,7 @@ pub struct Messages {
     queues: Arc<Queues>,
     metadata: Arc<MetadataLog>,
     reports: Arc<QueueReports>,
-    finder: Finder,
+    pub(crate) finder: Finder,
     jobs: jobs::Jobs,
 }
 
@@ -286,43 +299,8 @@ impl Messages {
         self.metadata.wait_for_propagation().map(|()| Value::Null)
     }
 
-    /// The answers of this node and of the reachable peers.
-    fn ask_everywhere(&self, queue: QueueId, query: &PeerQuery) -> Vec<Value> {
-        let json = serde_json::to_vec(&(queue.0, query)).unwrap_or_default();
-        let request = PeerRequest::Admin(AdminRequest::ToolQuery(&json));
-        let peers = self
-            .queues
-            .cluster()
-            .map(|cluster| cluster.rpc.ask_all(&request));
-        let answers = peers
-            .into_iter()
-            .flatten()
-            .filter_map(|(_, json)| serde_json::from_slice(&json).ok());
-        answers.chain([self.answer_here(queue, query)]).collect()
-    }
-
-    fn answer_here(&self, id: QueueId, query: &PeerQuery) -> Value {
-        let queue = self.base.topology().queue_by_id(id).cloned();
-        match (query, queue) {
-            (PeerQuery::Jobs { cancel }, _) => self.jobs.report(id, cancel.as_deref()).into(),
-            (PeerQuery::Unacked { limit }, Some(queue)) => self.unacked_here(&queue, *limit),
-            (PeerQuery::Holders(holders), Some(queue)) => self.holders_here(&queue, holders),
-            (_, None) => Value::Null,
-        }
-    }
-
-    /// Answers a peer's [`AdminRequest::SearchStep`] or [`AdminRequest::ToolQuery`].
-    pub fn answer_request(&self, request: AdminRequest<'_>) -> Option<Vec<u8>> {
-        match request {
-            AdminRequest::SearchStep(json) => self.finder.answer(json),
-            AdminRequest::ToolQuery(json) => {
-                let (id, query) = serde_json::from_slice(json).ok()?;
-                let id = QueueId(id);
-                let is_known = id == ALL_QUEUES || self.base.topology().queue_by_id(id).is_some();
-                is_known.then(|| serde_json::to_vec(&self.answer_here(id, &query)).ok())?
-            }
-            _ => None,
-        }
+    fn ask_all<Q: Query<Part = Self>>(&self, query: &Q) -> Answers<Q::Answer> {
+        self.queues.nodes().ask_all(self, query, REQUEST_TIMEOUT)
     }
 }
 
@@ -345,31 +323,4 @@ fn record<T>(pending: Pending, result: &Result<T>) {
         ),
     };
     pending.finish_and_wait(verdict, reason);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The JSON was printed by the enums of f5272a5a, for the same values.
-    #[test]
-    fn peer_queries_have_the_bytes_of_release_0_4_0() {
-        let samples = [
-            PeerQuery::Jobs {
-                cancel: Some("a1".into()),
-            },
-            PeerQuery::Unacked { limit: 5 },
-            PeerQuery::Holders([(Some(2), 9)].into()),
-        ];
-        for sample in samples {
-            let released = match sample {
-                PeerQuery::Jobs { .. } => r#"{"Jobs":{"cancel":"a1"}}"#,
-                PeerQuery::Unacked { .. } => r#"{"Unacked":{"limit":5}}"#,
-                PeerQuery::Holders(..) => r#"{"Holders":[[2,9]]}"#,
-            };
-            assert_eq!(serde_json::to_string(&sample).unwrap(), released);
-            let decoded: PeerQuery = serde_json::from_str(released).unwrap();
-            assert_eq!(serde_json::to_string(&decoded).unwrap(), released);
-        }
-    }
 }

@@ -7,7 +7,7 @@ use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
 
 use super::read::{ITEMS_MAX, Query, REPLY_BYTES};
-use super::{Messages, PeerQuery, Result, show};
+use super::{Messages, Result, Unacked, show};
 use crate::clients::connections::unacked::UnackedDelivery;
 use crate::queues::search::{Filter, Mode, Scan};
 
@@ -47,7 +47,7 @@ impl Messages {
 
     pub(super) fn list_unacked(&self, queue: &QueueInfo, query: &Query) -> Result {
         let limit = query.limit_or(100).min(ITEMS_MAX) as usize;
-        let answers = self.ask_everywhere(queue.id, &PeerQuery::Unacked { limit });
+        let answers = Vec::from_iter(self.ask_all(&Unacked(queue.id.0, limit)).values());
         let total: u64 = answers.iter().filter_map(|it| it["total"].as_u64()).sum();
         let mut deliveries: Vec<&Value> = answers
             .iter()

@@ -79,7 +79,7 @@ impl ClusterNode {
         let network = PeerNetwork {
             peers,
             runtime: Handle::current(),
-            admin: Arc::new(|_| None),
+            on_query: Arc::new(|_| None),
         };
         node.build_member(
             BOOT,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_replication::ReceivedBodies;
 
+use crate::Upgrade;
 use crate::membership::drain::Drainer;
 use crate::membership::members::Membership;
 use crate::membership::placement::{Placement, Replicas};
@@ -19,7 +20,6 @@ use crate::replicas::mode::ClusterParts;
 use crate::replicas::peer_clocks::PeerClocks;
 use crate::session::Sessions;
 use crate::wiring::cluster_node::ClusterNode;
-use crate::{QueueReports, Upgrade};
 
 /// All parts of a cluster member. It dereferences to those that the node's mode has too.
 pub(crate) struct Parts {
@@ -35,7 +35,6 @@ pub(crate) struct Parts {
     /// Large messages that leaders on other nodes have delivered to this one.
     pub(crate) received_bodies: ReceivedBodies,
     pub(crate) sessions: Arc<Sessions>,
-    pub(crate) reports: Arc<QueueReports>,
     pub(crate) vhost_bytes: Arc<crate::VhostBytes>,
 }
 

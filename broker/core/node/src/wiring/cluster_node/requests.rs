@@ -6,22 +6,17 @@ use bytes::Bytes;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_topology::QueueId;
 
-use crate::base::panic_scope::read_only;
 use crate::replicas::ids::RequestId;
-use crate::replicas::rpc::{AdminRequest, PeerNetwork, PeerRequest};
+use crate::replicas::rpc::PeerRequest;
 use crate::wiring::cluster_node::parts::Parts;
 
 /// Answers the request `id` of the peer `from`. Slow ones run on the blocking thread pool.
 pub(super) fn handle(parts: &Parts, from: NodeId, id: RequestId, code: u8, body: Bytes) {
     let (rpc, connections) = (&parts.rpc, parts.base.connections());
-    let PeerNetwork { runtime, admin, .. } = &rpc.network;
+    let runtime = rpc.runtime();
     let replies = &parts.sessions.reply_routes;
     let respond = |answer| rpc.respond(from, id, answer);
     let urgently = |answer: Vec<u8>| rpc.respond_urgently(from, id, &answer);
-    let blocking = |answer: Box<dyn FnOnce() -> Option<Vec<u8>> + Send>| {
-        let rpc = Arc::clone(rpc);
-        leveret_host::spawn_blocking_on(runtime, move || rpc.respond(from, id, answer()));
-    };
     let yes_or_no = |answer: bool| respond(Some(vec![answer.into()]));
     let Some(request) = PeerRequest::decode(code, &body) else {
         return respond(None);
@@ -56,38 +51,10 @@ pub(super) fn handle(parts: &Parts, from: NodeId, id: RequestId, code: u8, body:
             respond(Some(Vec::new()));
         }
         PeerRequest::ForcedStandalone => yes_or_no(parts.membership.answer_forced_standalone(from)),
-        PeerRequest::BalanceLeaders => {
-            let leadership = Arc::clone(&parts.leadership);
-            blocking(Box::new(move || leadership.handle_balance_request()));
-        }
-        PeerRequest::Move(_) => {
-            let (mover, body) = (Arc::clone(&parts.queue_mover), body.clone());
-            blocking(Box::new(move || mover.answer(&body)));
-        }
-        PeerRequest::CheckMirrors(request) => {
-            let check = Arc::clone(&parts.mirror_check);
-            blocking(Box::new(move || check.answer(&request)));
-        }
-        PeerRequest::Survey => {
-            let majorities = Arc::clone(&parts.majorities);
-            blocking(Box::new(move || majorities.answer_survey()));
-        }
-        PeerRequest::Queues(query) => {
-            let reports = Arc::clone(&parts.reports);
-            blocking(Box::new(move || read_only(|| reports.answer(query))));
-        }
-        PeerRequest::Admin(_) => {
-            // The request borrows from the body, so the other thread decodes it again.
-            let (admin, body) = (Arc::clone(admin), body.clone());
-            blocking(Box::new(move || {
-                let request = AdminRequest::decode(code, &body)?;
-                match request {
-                    AdminRequest::CommandPart(_) | AdminRequest::Query(_) => {
-                        read_only(|| admin(request))
-                    }
-                    _ => admin(request),
-                }
-            }));
+        PeerRequest::Query(query) => {
+            let rpc = Arc::clone(rpc);
+            let answer = move || rpc.respond(from, id, (rpc.network.on_query)(query));
+            leveret_host::spawn_blocking_on(runtime, answer);
         }
     }
 }

@@ -10,13 +10,41 @@ use bytes::Bytes;
 use leveret_audit::{Origin, Via};
 use leveret_cluster::peers::Peers;
 
+use super::query_table::Handler;
 use crate::Node;
-use crate::replicas::rpc::{AdminRequest, PeerNetwork};
+use crate::replicas::rpc::PeerNetwork;
+use crate::replicas::rpc::query::{Binary, Query};
 
-/// Executes admin requests. Both methods may block, and run on a blocking thread.
+/// Runs a CLI command on a peer, as if it had arrived on the peer's control socket. The command and
+/// its answer are the JSON of the control protocol, whose types belong to a higher crate.
+pub struct RunCommand(pub Bytes);
+
+impl Query for RunCommand {
+    const NAME: &str = "RunCommand";
+    type Part = Node;
+    type Answer = Bytes;
+    type Codec = Binary;
+
+    fn answer(&self, node: &Node) -> Option<Bytes> {
+        Some(node.admin_handler.get()?.run_command(node, &self.0)?.into())
+    }
+
+    fn encode(&self) -> Option<Bytes> {
+        Some(self.0.clone())
+    }
+
+    fn decode(bytes: Bytes) -> Option<Self> {
+        Some(Self(bytes))
+    }
+}
+
+/// Executes admin requests. The methods may block, and run on a blocking thread.
 pub trait AdminHandler: Send + Sync {
-    /// Answers another member. Returns `None` if the request is not understood or is refused.
-    fn handle(&self, node: &Node, request: AdminRequest<'_>) -> Option<Vec<u8>>;
+    /// The rows that each higher crate adds to the table of queries.
+    fn queries(&self) -> &'static [&'static [Handler]];
+
+    /// Answers a [`RunCommand`]. Returns `None` if the command is malformed or is refused.
+    fn run_command(&self, node: &Node, command: &[u8]) -> Option<Vec<u8>>;
 
     /// Answers a CLI on another machine that has authenticated with the cookie.
     ///
@@ -56,15 +84,12 @@ pub fn external_commands(node: &Arc<Node>) -> leveret_cluster::bootstrap::standa
     Box::new(move |command| Box::pin(handle_external(node.clone(), command)))
 }
 
-/// Serves `peers` on the caller's runtime, and their admin requests with the node's handler.
+/// Serves `peers` on the caller's runtime, and their queries with the node's table.
 pub(crate) fn peer_network(node: &Arc<Node>, peers: Peers) -> PeerNetwork {
     let node = Arc::downgrade(node);
     PeerNetwork {
         peers,
         runtime: tokio::runtime::Handle::current(),
-        admin: Arc::new(move |request| {
-            let node = node.upgrade()?;
-            node.admin_handler.get()?.handle(&node, request)
-        }),
+        on_query: Arc::new(move |query| node.upgrade()?.respond(query)),
     }
 }

@@ -129,7 +129,6 @@ impl Node {
             endpoints,
             received_bodies: ReceivedBodies::default(),
             sessions: Arc::clone(&self.sessions),
-            reports: Arc::clone(&self.queue_reports),
             vhost_bytes: Arc::clone(&self.vhost_bytes),
         };
         Arc::new(ClusterNode { parts })

@@ -3,7 +3,7 @@
 
 pub(crate) mod admin_handler;
 mod member;
-mod queries;
+pub mod query_table;
 mod wiring;
 
 use std::any::Any;

@@ -1,21 +1,19 @@
-//! The forms in which nodes send each other the reports of connections, channels, queues and nodes.
+//! The forms in which release 0.7.0 has the reports of connections, channels, queues and nodes. They
+//! go when version 10 is not served.
 //!
-//! Cluster version 9 has each of these reports in two pieces, and no other module shows that.
+//! Version 10 has each of these reports in two pieces. Later versions send a report's own JSON.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 
-use leveret_topology::arguments_to_json;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::connection::{DETAILS_PROPERTY, PROTOCOL_PROPERTY};
 use crate::{
     Cell, ChannelReport, ConnectionReport, MessageStats, NodeReport, ProtocolName, QueueReport,
+    is_default,
 };
-
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
 
 /// A connection. Two client properties with reserved names carry the fields that the JSON of its
 /// report lacks. They are always overwritten or removed, so a client cannot set them.
@@ -37,15 +35,16 @@ struct ConnectionRest {
 impl From<ConnectionReport> for SentConnection {
     fn from(mut report: ConnectionReport) -> Self {
         let rest = ConnectionRest {
-            pending_bytes: report.pending_bytes,
-            facts: std::mem::take(&mut report.facts),
-            is_in_process: report.is_in_process,
+            pending_bytes: take(&mut report.pending_bytes),
+            facts: take(&mut report.facts),
+            is_in_process: take(&mut report.is_in_process),
         };
+        let protocol = take(&mut report.protocol);
         if let Value::Object(properties) = &mut report.client_properties {
             properties.remove(PROTOCOL_PROPERTY);
             properties.remove(DETAILS_PROPERTY);
-            if report.protocol != ProtocolName::AMQP_0_9_1.0 {
-                properties.insert(PROTOCOL_PROPERTY.to_owned(), json!(report.protocol));
+            if protocol != ProtocolName::AMQP_0_9_1.0 {
+                properties.insert(PROTOCOL_PROPERTY.to_owned(), json!(protocol));
             }
             if !is_default(&rest) {
                 properties.insert(DETAILS_PROPERTY.to_owned(), json!(rest));
@@ -98,13 +97,13 @@ struct ChannelRest {
 impl From<ChannelReport> for SentChannel {
     fn from(mut report: ChannelReport) -> Self {
         let mut arguments = BTreeMap::new();
-        for consumer in &report.consumers {
-            if let Some(Cell::Table(table)) = &consumer.arguments {
-                arguments.insert(consumer.tag.clone(), arguments_to_json(table));
+        for consumer in &mut report.consumers {
+            if let Some(table) = consumer.arguments.take() {
+                arguments.insert(consumer.tag.clone(), table.into_json());
             }
         }
         let rest = ChannelRest {
-            idle_since_ms: report.idle_since_ms,
+            idle_since_ms: report.idle_since_ms.take(),
             arguments,
             session: report.session.take(),
         };
@@ -151,22 +150,22 @@ struct Counts {
 }
 
 impl From<QueueReport> for SentQueue {
-    fn from(report: QueueReport) -> Self {
+    fn from(mut report: QueueReport) -> Self {
         SentQueue {
             counts: Counts {
-                id: report.id,
-                ready: report.ready,
-                unacked: report.unacked,
-                ready_bytes: report.ready_bytes,
-                unacked_bytes: report.unacked_bytes,
-                hot: report.hot,
-                journaled: report.journaled,
-                consumers: report.consumers,
-                stats: report.stats,
-                expired: report.expired,
-                dropped: report.dropped,
+                id: take(&mut report.id),
+                ready: take(&mut report.ready),
+                unacked: take(&mut report.unacked),
+                ready_bytes: take(&mut report.ready_bytes),
+                unacked_bytes: take(&mut report.unacked_bytes),
+                hot: take(&mut report.hot),
+                journaled: take(&mut report.journaled),
+                consumers: take(&mut report.consumers),
+                stats: take(&mut report.stats),
+                expired: take(&mut report.expired),
+                dropped: take(&mut report.dropped),
             },
-            age_ms: report.oldest_age_ms,
+            age_ms: report.oldest_age_ms.take(),
             measurements: report,
         }
     }
@@ -241,13 +240,15 @@ mod tests {
     }
 
     #[test]
-    fn connection_has_the_bytes_of_version_9() {
+    fn connection_has_the_bytes_of_version_10() {
         let stomp = received(STOMP);
         assert_eq!(stomp.protocol, "Web STOMP 1.2");
         assert_eq!(stomp.pending_bytes, 11);
         assert_eq!(stomp.facts["ssl_hash"], "sha256");
         assert_eq!(stomp.client_properties, json!({"product": "p"}));
-        assert_eq!(sent(stomp), STOMP);
+        let named: ConnectionReport = serde_json::from_value(json!(stomp)).unwrap();
+        assert_eq!(named.client_properties, stomp.client_properties);
+        assert_eq!(sent(named), STOMP);
         assert_eq!(received(AMQP).protocol, "AMQP 0-9-1");
         assert_eq!(sent(received(AMQP)), AMQP);
     }
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_has_the_form_of_version_9() {
+    fn channel_has_the_form_of_version_10() {
         let wire = json!({
             "number": 1, "flow": "running", "connection": "a -> b", "node": "n@h", "user": "guest",
             "vhost": "/", "peer": "127.0.0.1:5", "confirm": true, "transactional": false,
@@ -281,11 +282,14 @@ mod tests {
         table.insert("a", 1_i32);
         let received = report.consumers[0].arguments.replace(Cell::Table(table));
         assert_eq!(received.unwrap().into_json(), json!({"a": 1}));
-        assert_eq!(json!(SentChannel::from(report)), wire);
+        let named: ChannelReport = serde_json::from_value(json!(report)).unwrap();
+        for report in [report, named] {
+            assert_eq!(json!(SentChannel::from(report)), wire);
+        }
     }
 
     #[test]
-    fn queue_has_the_form_of_version_9() {
+    fn queue_has_the_form_of_version_10() {
         let mut wire = json!({
             "report": {
                 "id": 1, "ready": 2, "unacked": 3, "ready_bytes": 4, "unacked_bytes": 5, "hot": 6,
@@ -298,7 +302,8 @@ mod tests {
         let sent: SentQueue = serde_json::from_value(wire.clone()).unwrap();
         let report = QueueReport::from(sent);
         assert_eq!((report.ready, report.idle_since_ms), (2, Some(13)));
-        assert_eq!(json!(report), wire["details"]);
+        let named: QueueReport = serde_json::from_value(json!(report)).unwrap();
+        assert_eq!(format!("{named:?}"), format!("{report:?}"));
         // The key is optional, and no node reads its value.
         let counts = wire["report"].as_object_mut().unwrap();
         counts.remove("idle_since_ms");
