@@ -191,5 +191,7 @@ features! {
         EncryptedPeers = 10,
         /// The log has the lines of waiting dead letters, with their obstacles.
         LetterLines = 11,
+        /// A query to a peer has its name, and no field of a peer message has a second meaning.
+        DistinctForms = 11,
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_queue::QueueId;
 use leveret_topology::Name;
 use litemap::LiteMap;
 
 use crate::base::alarms::Blocker;
 use crate::base::alarms::vhosts::{ALLOWANCE_BYTES, Growth, VhostBlock};
+pub(super) use crate::replicas::rpc::{Figure, Figures};
 
 /// Unchanged figures are sent again after this time, for a peer that has missed them.
 const REPORT_INTERVAL_MS: u64 = 500;
@@ -21,19 +21,6 @@ const OUTBOX_FIGURE_MS: u64 = 1500;
 /// A block is overrun when the usage is this far above twice its peak. Results that wait for the
 /// acks of their inputs can at most double the usage.
 const OVERRUN_BYTES: u64 = 1 << 20;
-
-/// The measurement of a virtual host's queues in one group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Figure {
-    /// The size of the bodies.
-    pub bytes: u64,
-    /// The rest of the stored size.
-    pub overhead: u64,
-    /// During a block, the queues that have a consumer and no message.
-    pub drained: Vec<QueueId>,
-}
-
-pub(super) type Figures = Vec<(GroupId, Figure)>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {

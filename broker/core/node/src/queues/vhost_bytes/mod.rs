@@ -6,19 +6,17 @@
 //! blocks until it has the figures. While no virtual host has the limit, the task has no timer.
 
 mod account;
-mod codec;
 mod meter;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_cluster::GroupId;
 use leveret_topology::{Name, QueueId, Topology};
 use parking_lot::Mutex;
 
-use self::account::Account;
-use self::codec::{decode, encode};
+use self::account::{Account, Figures};
 use self::meter::Meter;
 use crate::replicas::rpc::kind;
 use crate::{Base, Queues};
@@ -129,8 +127,7 @@ impl VhostBytes {
             let is_due = account.take_report_due(&own, now_ms);
             drop(accounts);
             if is_due && let Some(cluster) = self.queues.cluster() {
-                let report = encode(vhost, &own);
-                (cluster.rpc).broadcast(kind::VHOST_BYTES, METADATA_GROUP, &report);
+                cluster.rpc.broadcast_figures(vhost, &own);
             }
         }
         let queues = u32::try_from(visited).unwrap_or(u32::MAX);
@@ -184,12 +181,10 @@ impl VhostBytes {
         limited.collect()
     }
 
-    /// Handles a peer's `VHOST_BYTES` frame. Returns `None` if it is malformed.
-    pub(crate) fn receive(&self, body: &[u8]) -> Option<()> {
-        let (vhost, figures) = decode(body)?;
-        if let Some(account) = self.accounts.lock().get_mut(vhost) {
+    /// Records a peer's figures of a virtual host.
+    pub(crate) fn receive(&self, (vhost, figures): (String, Figures)) {
+        if let Some(account) = self.accounts.lock().get_mut(vhost.as_str()) {
             account.record(&figures, &self.base.blocker, self.base.now_ms());
         }
-        Some(())
     }
 }

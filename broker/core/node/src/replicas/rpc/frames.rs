@@ -6,10 +6,26 @@ use leveret_cluster::peers::{Link, RequestError};
 use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_queue::QueueId;
 use leveret_replication::session::Leader;
+use serde::{Deserialize, Serialize};
 
 use crate::replicas::groups::log_reports::LogReport;
-use crate::replicas::rpc::{PeerRpc, QuietClients, kind};
+use crate::replicas::rpc::query::Form;
+use crate::replicas::rpc::{PeerRpc, QuietClients, kind, version_10};
+
+/// The measurement of a virtual host's queues in one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Figure {
+    /// The size of the bodies.
+    pub bytes: u64,
+    /// The rest of the stored size.
+    pub overhead: u64,
+    /// During a block, the queues that have a consumer and no message.
+    pub drained: Vec<QueueId>,
+}
+
+pub(crate) type Figures = Vec<(GroupId, Figure)>;
 
 /// Encodes a leader's term and era as a frame prefix.
 pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {
@@ -135,6 +151,21 @@ impl PeerRpc {
     pub fn broadcast_alarms(&self, memory: bool, disk: bool) {
         let alarms = [u8::from(memory), u8::from(disk)];
         self.broadcast(kind::ALARMS, METADATA_GROUP, &alarms);
+    }
+
+    /// Broadcasts the size of a virtual host in the groups that this node leads.
+    pub(crate) fn broadcast_figures(&self, vhost: &str, figures: &Figures) {
+        let (kind, body) = match self.form() {
+            Form::Named => (
+                kind::VHOST_FIGURES,
+                serde_json::to_vec(&(vhost, figures)).unwrap_or_default(),
+            ),
+            Form::Version10 => (
+                kind::VHOST_BYTES,
+                version_10::encode_figures(vhost, figures),
+            ),
+        };
+        self.broadcast(kind, METADATA_GROUP, &body);
     }
 
     /// Broadcasts what this node has of one generation of a transient group.

@@ -48,8 +48,7 @@ pub const REPLY: u8 = 35;
 pub const THROTTLE: u8 = 36;
 /// A `QuietClients` notice.
 pub const QUIET_DELAY: u8 = 37;
-/// The body bytes of a virtual host in the groups that the sender leads.
-/// `queues/vhost_bytes/codec.rs` has the layout.
+/// Version 10's form of [`VHOST_FIGURES`].
 pub(crate) const VHOST_BYTES: u8 = 38;
 /// The sender's stream listeners in JSON. `session/stream_addresses` has the fields.
 pub(crate) const STREAM_ENDPOINT: u8 = 48;
@@ -58,3 +57,5 @@ pub(crate) const GIVE_WAY: u8 = 49;
 /// The size of a virtual host's publishes that wait in the outbox of the frame's group: `bytes u64`,
 /// then the name. From cluster version 10 on.
 pub(crate) const OUTBOX_BYTES: u8 = 50;
+/// A virtual host's name and its `Figures` in the groups that the sender leads, in JSON.
+pub(crate) const VHOST_FIGURES: u8 = 51;

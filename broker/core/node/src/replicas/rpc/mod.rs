@@ -28,7 +28,7 @@ use crate::Base;
 use crate::replicas::ids::LinkId;
 
 pub(crate) use direct_reply::decode_reply;
-pub(crate) use frames::{decode_leader, encode_epoch, push_parts};
+pub(crate) use frames::{Figure, Figures, decode_leader, encode_epoch, push_parts};
 pub(crate) use pending::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
 pub(crate) use request::{PeerRequest, QuietClients, WireQuery};
 

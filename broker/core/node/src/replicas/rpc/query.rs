@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub use bytes::Bytes;
+use leveret_bytes::DataFeature;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -258,8 +259,13 @@ impl PeerRpc {
         Nodes(Some(self))
     }
 
+    /// The form in which this node sends. It accepts both.
     pub(crate) fn form(&self) -> Form {
-        Form::Version10
+        if DataFeature::DistinctForms.is_on(&self.base) {
+            Form::Named
+        } else {
+            Form::Version10
+        }
     }
 
     fn warn_of_answer(&self, peer: u64, query: &str) {

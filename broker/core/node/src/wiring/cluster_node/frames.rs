@@ -14,6 +14,7 @@ use leveret_replication::{FromLeader, ToLeader};
 
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::ids::{LinkId, RequestId};
+use crate::replicas::rpc::version_10::decode_figures;
 use crate::replicas::rpc::{QuietClients, decode_leader, decode_reply, encode_epoch, kind};
 use crate::wiring::cluster_node::parts::Parts;
 use crate::wiring::cluster_node::receiver::Receiver;
@@ -159,7 +160,14 @@ pub(super) fn dispatch(
             };
             base.blocker.set_peer_alarms(from, memory == 1, disk == 1);
         }
-        kind::VHOST_BYTES => parts.vhost_bytes.receive(body).ok_or(SHORT)?,
+        kind::VHOST_FIGURES => {
+            let figures =
+                serde_json::from_slice(body).or(Err("malformed figures of a virtual host"))?;
+            parts.vhost_bytes.receive(figures);
+        }
+        kind::VHOST_BYTES => parts
+            .vhost_bytes
+            .receive(decode_figures(body).ok_or(SHORT)?),
         kind::OUTBOX_BYTES => parts.vhost_bytes.receive_outbox(group, body).ok_or(SHORT)?,
         kind::GIVE_WAY => {}
         kind::STREAM_ENDPOINT => {
