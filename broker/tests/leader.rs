@@ -1998,7 +1998,10 @@ fn single_active_consumer_by_policy_can_reattach() {
         consumes.set_leader(Some(group.leader));
         let claim = line.0.lock().remove(0);
         let mut sent = Vec::new();
-        assert_eq!(claim.encode(&mut sent), None);
+        assert_eq!(
+            claim.encode(&mut sent, leveret_cluster::version::NEWEST),
+            None
+        );
         match ToLeader::decode(&sent.into()) {
             Ok(ToLeader::Reattach { claims, .. }) => claims[0].attach.before,
             other => panic!("{other:?}"),

@@ -73,7 +73,7 @@ impl ClusterTransport {
             _ => None,
         };
         let mut head = encode_epoch(to);
-        let tail = msg.encode(&mut head);
+        let tail = msg.encode(&mut head, ends.base.store.data_version());
         let parts = std::iter::once(head.into()).chain(tail).collect();
         ends.rpc.push_in_sequence(
             to.node,
@@ -119,7 +119,7 @@ impl ClusterTransport {
         {
             return;
         }
-        let parts = reply.encode_parts(head);
+        let parts = reply.encode_parts(head, ends.base.store.data_version());
         ends.rpc
             .push_in_sequence(to.node, kind::FROM_LEADER, (group, sequence), parts, false);
     }

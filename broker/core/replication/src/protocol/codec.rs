@@ -9,8 +9,9 @@ use leveret_queue::{
     DeadReason, EntryBuf, Message, QueueId, Seq, Settle, SettledRange, Standing, Start,
 };
 
-use super::overloads::is_mover;
-use super::{Attach, ConsumerKey, InitialCredit, Item, Malformed, SettleMode, Settlement};
+use super::{
+    Attach, BatchContent, ConsumerEvent, ConsumerKey, InitialCredit, Item, Malformed, Settlement,
+};
 
 pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
 
@@ -36,17 +37,20 @@ impl Writer<'_> {
     }
 
     pub(super) fn attach(&mut self, a: &Attach) {
-        debug_assert_eq!(a.is_mover, is_mover(a.key));
         let flags = u8::from(a.no_ack)
             | u8::from(a.exclusive) << 1
             | u8::from(a.passive) << 2
             | u8::from(a.cancelled) << 3
             | u8::from(a.shared) << 4
-            | u8::from(a.membership.is_some()) << 5;
+            | u8::from(a.membership.is_some()) << 5
+            | u8::from(a.is_mover) << 6
+            | u8::from(matches!(a.credit, InitialCredit::Pooled { .. })) << 7;
         self.u64(a.key).u64(a.queue).u8(flags);
-        self.u32(a.priority as u32)
-            .u32(a.prefetch)
-            .u32(a.credit.encode());
+        self.u32(a.priority as u32).u32(a.prefetch);
+        match a.credit {
+            InitialCredit::Bytes(bytes) => self.u32(bytes),
+            InitialCredit::Pooled { pool, is_stalled } => self.u32(pool).u8(is_stalled.into()),
+        };
         self.standing(a.before).start(a.start);
         if let Some(membership) = &a.membership {
             self.membership(membership);
@@ -85,13 +89,25 @@ impl Writer<'_> {
     }
 
     /// Writes a batch up to its content.
-    pub(super) fn batch(&mut self, number: u64, settles: &[Settlement], mode: SettleMode) {
-        let marker = mode.marker();
-        self.u64(number)
-            .count(settles.len() + usize::from(marker.is_some()));
-        for settle in settles.iter().chain(&marker) {
-            self.settle(settle);
-        }
+    pub(super) fn batch(&mut self, number: u64, settles: &[Settlement]) -> &mut Self {
+        self.u64(number).settles(settles)
+    }
+
+    pub(super) fn settles(&mut self, settles: &[Settlement]) -> &mut Self {
+        self.count(settles.len());
+        settles.iter().for_each(|settle| self.settle(settle));
+        self
+    }
+
+    pub(super) fn event(&mut self, event: ConsumerEvent) {
+        match event {
+            ConsumerEvent::Unsent { first } => self.u8(1).u64(first),
+            ConsumerEvent::Detached => self.u8(2),
+            ConsumerEvent::Late { timeout_ms } => self.u8(3).u64(timeout_ms),
+            ConsumerEvent::Responded => self.u8(4),
+            ConsumerEvent::Lost { count } => self.u8(5).u32(count),
+            ConsumerEvent::LostSettled { count } => self.u8(6).u32(count),
+        };
     }
 
     pub(super) fn get(&mut self, request: u64, queue: QueueId, holder: Option<ConsumerKey>) {
@@ -187,9 +203,6 @@ impl<'a> Reader<'a> {
 
     pub(super) fn attach(&mut self) -> Result<Attach, Malformed> {
         let (key, queue, flags) = (self.u64()?, self.u64()?, self.u8()?);
-        if flags > 63 {
-            return Err(Malformed(self.offset() - 1));
-        }
         Ok(Attach {
             key,
             queue,
@@ -199,8 +212,15 @@ impl<'a> Reader<'a> {
             cancelled: flags & 8 != 0,
             priority: self.u32()? as i32,
             prefetch: self.u32()?,
-            credit: InitialCredit::decode(self.u32()?),
-            is_mover: is_mover(key),
+            credit: if flags & 128 == 0 {
+                InitialCredit::Bytes(self.u32()?)
+            } else {
+                InitialCredit::Pooled {
+                    pool: self.u32()?,
+                    is_stalled: self.flag()?,
+                }
+            },
+            is_mover: flags & 64 != 0,
             shared: flags & 16 != 0,
             before: self.standing()?,
             start: self.start()?,
@@ -244,6 +264,34 @@ impl<'a> Reader<'a> {
             consumer: held.then_some(key),
             how,
             ranges: ranges.collect::<Result<_, Malformed>>()?,
+        })
+    }
+
+    pub(super) fn settles(&mut self) -> Result<Vec<Settlement>, Malformed> {
+        self.many(22, Reader::settle)
+    }
+
+    pub(super) fn event(&mut self) -> Result<ConsumerEvent, Malformed> {
+        Ok(match self.u8()? {
+            1 => ConsumerEvent::Unsent { first: self.u64()? },
+            2 => ConsumerEvent::Detached,
+            3 => ConsumerEvent::Late {
+                timeout_ms: self.u64()?,
+            },
+            4 => ConsumerEvent::Responded,
+            5 => ConsumerEvent::Lost { count: self.u32()? },
+            6 => ConsumerEvent::LostSettled { count: self.u32()? },
+            _ => return Err(Malformed(self.offset() - 1)),
+        })
+    }
+
+    /// Reads the publishes that end a batch.
+    pub(super) fn publishes(&mut self) -> Result<BatchContent, Malformed> {
+        let entry = self.tail()?;
+        Ok(if entry.is_empty() {
+            BatchContent::Empty
+        } else {
+            BatchContent::Publishes(entry)
         })
     }
 

@@ -42,6 +42,14 @@ impl PartialEq for Item {
     }
 }
 
+impl RefusedPublishes {
+    /// The indexes, followed by [`OUTCOME_UNKNOWN`](super::OUTCOME_UNKNOWN) if that holds.
+    pub(crate) fn encode_ops(&self) -> impl Iterator<Item = u32> {
+        let unknown = self.is_outcome_unknown.then_some(super::OUTCOME_UNKNOWN);
+        self.ops.iter().copied().chain(unknown)
+    }
+}
+
 /// A message from the leader to a session.
 ///
 /// The variant of a reply names its content, and its `request` says which request it answers.

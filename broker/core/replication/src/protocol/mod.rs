@@ -9,12 +9,10 @@
 //! a *delivery number*, which the leader counts per consumer and which restarts at 1 on every
 //! reattach.
 //!
-//! Several messages share a kind byte or a field on the wire. Only [`wire`] and [`overloads`] know
-//! how.
+//! In version 10, several messages share a kind byte or a field. Only [`version_10`] knows how.
 
 mod codec;
 mod from_leader;
-pub(crate) mod overloads;
 pub mod packed;
 mod sharing;
 mod streams;
@@ -22,6 +20,7 @@ mod streams;
 pub(crate) mod tests;
 mod to_leader;
 mod transactions;
+pub(crate) mod version_10;
 mod wire;
 
 pub use leveret_queue::SessionId;
@@ -34,6 +33,10 @@ pub use self::to_leader::{
     ToLeader,
 };
 pub use self::transactions::{StepAction, TransactionStep};
+
+/// Follows the indexes in [`Refused`](crate::session::Refused) if the leader does not know the
+/// batch's outcome, so the queues may have its messages. No publish has this index.
+pub const OUTCOME_UNKNOWN: u32 = u32::MAX;
 
 /// Identifies a consumer within its session.
 pub type ConsumerKey = u64;

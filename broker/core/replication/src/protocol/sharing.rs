@@ -99,7 +99,7 @@ impl Parts {
 impl FromLeader {
     /// Returns `head` followed by the bytes of [`FromLeader::encode`], in parts. Large delivered
     /// messages are parts of their own, and are not copied.
-    pub fn encode_parts(&self, mut head: Vec<u8>) -> Vec<Bytes> {
+    pub fn encode_parts(&self, mut head: Vec<u8>, version: u16) -> Vec<Bytes> {
         let items = match self {
             FromLeader::Deliver { items }
                 if items
@@ -109,7 +109,7 @@ impl FromLeader {
                 items
             }
             _ => {
-                self.encode(&mut head);
+                self.encode(&mut head, version);
                 return vec![head.into()];
             }
         };
@@ -195,6 +195,8 @@ pub(crate) fn share_read(message: &mut Message) {
 
 #[cfg(test)]
 mod tests {
+    use leveret_cluster::version::NEWEST;
+
     use leveret_queue::{EntryBuilder, NewMessage};
 
     use super::*;
@@ -237,8 +239,8 @@ mod tests {
         let large = vec![7; SHARED_BYTES_MIN];
         let reply = deliver(&[b"a", &large, &large, b"b"]);
         let mut plain = b"head".to_vec();
-        reply.encode(&mut plain);
-        let parts = reply.encode_parts(b"head".to_vec());
+        reply.encode(&mut plain, NEWEST);
+        let parts = reply.encode_parts(b"head".to_vec(), NEWEST);
         assert!(parts.concat() == plain);
         assert_eq!(parts[1].as_ptr(), address(&reply, 1));
     }
@@ -248,7 +250,7 @@ mod tests {
         let received = ReceivedBodies::default();
         let receive = |body: &[u8]| {
             let sent = deliver(&[body]);
-            let frame = sent.encode_parts(Vec::new()).concat();
+            let frame = sent.encode_parts(Vec::new(), NEWEST).concat();
             let decoded = FromLeader::decode_sharing(frame.into(), &received).unwrap();
             assert!(decoded == sent);
             decoded

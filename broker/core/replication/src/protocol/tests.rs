@@ -8,6 +8,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use leveret_cluster::version::NEWEST;
 use leveret_queue::{DeadReason, Message, Settle, SettleCause, SettledRange, Standing, Start};
 
 use super::packed::{Packer, Packing, Unpacker};
@@ -85,7 +86,7 @@ fn attach() -> Attach {
 
 fn pooled_mover(is_stalled: bool) -> Attach {
     Attach {
-        key: overloads::key_generation(7, true).into(),
+        key: version_10::key_generation(7, true).into(),
         is_mover: true,
         credit: InitialCredit::Pooled {
             pool: 6,
@@ -225,7 +226,7 @@ pub(crate) fn from_leader_samples() -> Vec<(&'static str, FromLeader)> {
 fn messages_to_the_leader_have_the_released_bytes() {
     for (name, msg) in to_leader_samples() {
         let mut out = Vec::new();
-        let tail = msg.encode(&mut out);
+        let tail = msg.encode(&mut out, 10);
         out.extend(tail.unwrap_or_default());
         assert_eq!(out, released_bytes(name), "{name}");
         let decoded = match msg {
@@ -253,7 +254,7 @@ fn messages_to_the_leader_have_the_released_bytes() {
 fn messages_from_the_leader_have_the_released_bytes() {
     for (name, msg) in from_leader_samples() {
         let mut out = Vec::new();
-        msg.encode(&mut out);
+        msg.encode(&mut out, 10);
         assert_eq!(out, released_bytes(name), "{name}");
         assert_eq!(FromLeader::decode(&released_bytes(name)), Ok(msg));
     }
@@ -286,9 +287,36 @@ fn reports_of_lost_deliveries_decode_as_they_were_encoded() {
         ConsumerEvent::Lost { count },
         ConsumerEvent::LostSettled { count },
     ] {
-        let (msg, mut out) = (ToLeader::Report { queue, key, event }, Vec::new());
-        assert!(msg.encode(&mut out).is_none());
-        assert_eq!(ToLeader::decode(&Bytes::from(out)), Ok(msg));
+        for version in [10, NEWEST] {
+            let (msg, mut out) = (ToLeader::Report { queue, key, event }, Vec::new());
+            assert!(msg.encode(&mut out, version).is_none());
+            assert_eq!(ToLeader::decode(&Bytes::from(out)), Ok(msg));
+        }
+    }
+}
+
+#[test]
+fn each_message_has_a_form_of_its_own_after_version_10() {
+    for (name, msg) in to_leader_samples() {
+        let mut out = Vec::new();
+        let tail = msg.encode(&mut out, NEWEST);
+        out.extend(tail.unwrap_or_default());
+        let is_disguised = msg.disguise().is_some_and(|disguised| disguised != msg);
+        assert_eq!(out != released_bytes(name), is_disguised, "{name}");
+        // Only version 9 sends the mode of this sample.
+        if name != "transaction" {
+            assert_eq!(ToLeader::decode(&out.into()), Ok(msg));
+        }
+    }
+    for (name, msg) in from_leader_samples() {
+        let mut out = Vec::new();
+        msg.encode(&mut out, NEWEST);
+        assert_eq!(
+            out != released_bytes(name),
+            msg.disguise().is_some(),
+            "{name}"
+        );
+        assert_eq!(FromLeader::decode(&out.into()), Ok(msg));
     }
 }
 
@@ -312,7 +340,7 @@ fn stream_messages_decode_as_they_were_encoded() {
         ToLeader::Replayed { key, seqs: 3..9 },
     ] {
         let mut out = Vec::new();
-        assert!(msg.encode(&mut out).is_none());
+        assert!(msg.encode(&mut out, NEWEST).is_none());
         assert_eq!(ToLeader::decode(&Bytes::from(out)), Ok(msg));
     }
     let answer = StreamAnswer::Number(Some(0));
@@ -331,7 +359,7 @@ fn stream_messages_decode_as_they_were_encoded() {
         FromLeader::Membership { key, membership },
     ] {
         let mut out = Vec::new();
-        msg.encode(&mut out);
+        msg.encode(&mut out, NEWEST);
         assert_eq!(FromLeader::decode(&Bytes::from(out)), Ok(msg));
     }
 }
@@ -399,14 +427,14 @@ fn transaction_messages_decode_as_they_were_encoded() {
     {
         let mut out = Vec::new();
         let tail = msg
-            .encode(&mut out)
+            .encode(&mut out, NEWEST)
             .map_or(Vec::new(), |tail| tail.to_vec());
         assert_eq!(ToLeader::decode(&[out, tail].concat().into()), Ok(msg));
     }
     for outcome in [Ok(()), Err(Failure::Refused), Err(Failure::Unknown)] {
         let msg = FromLeader::Outcome { request, outcome };
         let mut out = Vec::new();
-        msg.encode(&mut out);
+        msg.encode(&mut out, NEWEST);
         assert_eq!(FromLeader::decode(&Bytes::from(out)), Ok(msg));
     }
 }

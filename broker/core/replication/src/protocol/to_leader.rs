@@ -50,6 +50,18 @@ pub enum BatchContent {
 }
 
 impl BatchContent {
+    /// The size of the publishes or annotations.
+    pub(crate) fn encoded_len(&self) -> usize {
+        match self {
+            BatchContent::Empty => 0,
+            BatchContent::Publishes(entry) => entry.len(),
+            BatchContent::Step(step) => step.bytes(),
+            BatchContent::Annotations(added) => {
+                size_of::<u8>() + size_of::<(QueueId, Seq)>() + added.encoded.len()
+            }
+        }
+    }
+
     /// The queue of a content that concerns one queue, and follows it to another group.
     pub(crate) fn only_queue(&self) -> Option<QueueId> {
         match self {
@@ -284,8 +296,8 @@ pub enum ToLeader {
         /// The consumer concerned.
         key: ConsumerKey,
     },
-    /// The decoded form of [`ToLeader::Backlog`] and of a [`ToLeader::Get`] with a holder, whose
-    /// bytes are equal. The leader takes it for a get if the consumer is passive.
+    /// Version 10's form of both [`ToLeader::Backlog`] and a [`ToLeader::Get`] with a holder.
+    /// The leader takes it for a get if the consumer is passive.
     GetOrBacklog {
         /// The request id.
         request: u64,

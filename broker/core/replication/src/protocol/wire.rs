@@ -3,17 +3,28 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use leveret_bytes::DataFeature;
 use leveret_queue::transaction::{Failure, TransactionId};
 
 use super::codec::{ATTACH_BYTES, ITEM_BYTES, Reader, Writer, decode_reason};
-use super::overloads::{EARLY_ACKS, NO_QUEUE, NO_REQUEST, decode_batch, decode_stream_settle};
-use super::{BatchContent, Claim, FromLeader, Malformed, RefusedPublishes, SettleMode, ToLeader};
+use super::{
+    Annotations, BatchContent, Claim, FromLeader, Malformed, RefusedPublishes, SettleMode, ToLeader,
+};
 
 impl ToLeader {
-    /// Appends the encoded message to `out`. A batch's content is returned instead of copied, and
-    /// the caller must send it directly after `out`.
+    /// Appends the message to `out`, in the form of the sender's data `version`. A batch's content is
+    /// returned instead of copied, and the caller must send it directly after `out`.
     #[must_use]
-    pub fn encode(&self, out: &mut Vec<u8>) -> Option<Bytes> {
+    pub fn encode(&self, out: &mut Vec<u8>, version: u16) -> Option<Bytes> {
+        if !DataFeature::DistinctForms.is_in(version)
+            && let Some(disguised) = self.disguise()
+        {
+            return disguised.write(out);
+        }
+        self.write(out)
+    }
+
+    fn write(&self, out: &mut Vec<u8>) -> Option<Bytes> {
         let mut writer = Writer(out);
         match self {
             ToLeader::Reattach {
@@ -38,18 +49,23 @@ impl ToLeader {
                 mode,
                 content,
             } => {
-                if let BatchContent::Step(step) = content {
-                    writer.u8(18).batch(*number, settles, *mode);
-                    writer.step(step);
-                } else {
-                    writer.u8(2).batch(*number, settles, *mode);
+                let is_unawaited = *mode == SettleMode::Unawaited;
+                match content {
+                    BatchContent::Step(step) => writer.u8(18).batch(*number, settles).step(step),
+                    BatchContent::Annotations(added) => {
+                        writer
+                            .u8(21)
+                            .batch(*number, settles)
+                            .u8(is_unawaited.into());
+                        writer.u64(added.queue).u64(added.seq);
+                        return Some(added.encoded.clone());
+                    }
+                    _ if is_unawaited => _ = writer.u8(20).batch(*number, settles),
+                    _ => _ = writer.u8(2).batch(*number, settles),
                 }
-                return Some(content.encode());
+                return content.publishes().cloned();
             }
-            ToLeader::EarlyAcks { acks } => {
-                writer.u8(2).batch(EARLY_ACKS, acks, SettleMode::Prompt);
-                return Some(Bytes::new());
-            }
+            ToLeader::EarlyAcks { acks } => _ = writer.u8(22).settles(acks),
             ToLeader::Attach { request, attach } => {
                 writer.u8(3).u64(*request);
                 writer.attach(attach);
@@ -58,7 +74,7 @@ impl ToLeader {
                 writer.u8(4).u64(*request).u64(*key);
             }
             ToLeader::StopDeliveries { key } => {
-                writer.u8(4).u64(NO_REQUEST).u64(*key);
+                writer.u8(23).u64(*key);
             }
             ToLeader::Release { key } => {
                 writer.u8(5).u64(*key);
@@ -69,19 +85,24 @@ impl ToLeader {
             ToLeader::Get {
                 request,
                 queue,
-                holder,
-            } => writer.u8(7).get(*request, *queue, *holder),
-            ToLeader::Backlog {
-                request,
-                queue,
-                key,
-            }
-            | ToLeader::GetOrBacklog {
+                holder: None,
+            } => writer.u8(7).get(*request, *queue, None),
+            ToLeader::GetOrBacklog {
                 request,
                 queue,
                 key,
             } => writer.u8(7).get(*request, *queue, Some(*key)),
-            ToLeader::LeaseProbe { request } => writer.u8(7).get(*request, NO_QUEUE, None),
+            ToLeader::Get {
+                request,
+                queue,
+                holder: Some(key),
+            } => _ = writer.u8(24).u64(*request).u64(*queue).u64(*key),
+            ToLeader::Backlog {
+                request,
+                queue,
+                key,
+            } => _ = writer.u8(25).u64(*request).u64(*queue).u64(*key),
+            ToLeader::LeaseProbe { request } => _ = writer.u8(26).u64(*request),
             ToLeader::Purge { request, queue } => {
                 writer.u8(8).u64(*request).u64(*queue);
             }
@@ -99,7 +120,7 @@ impl ToLeader {
                 writer.u8(11).u64(*key).u32(*slots);
             }
             ToLeader::WindowFull { key } => {
-                writer.u8(11).u64(*key).u32(0);
+                writer.u8(27).u64(*key);
             }
             ToLeader::ShareWindow { key } => {
                 writer.u8(12).u64(*key);
@@ -130,7 +151,7 @@ impl ToLeader {
                 writer.u8(16).u64(*key);
             }
             ToLeader::Report { queue, key, event } => {
-                writer.u8(14).settle(&event.encode(*queue, *key));
+                writer.u8(28).u64(*queue).u64(*key).event(*event);
             }
         }
         None
@@ -142,6 +163,13 @@ impl ToLeader {
     /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
     pub fn decode(bytes: &Bytes) -> Result<ToLeader, Malformed> {
         let mut reader = Reader::new(bytes);
+        let mode = |is_unawaited| {
+            if is_unawaited {
+                SettleMode::Unawaited
+            } else {
+                SettleMode::Prompt
+            }
+        };
         let msg = match reader.u8()? {
             1 => ToLeader::Reattach {
                 next: reader.u64()?,
@@ -154,19 +182,19 @@ impl ToLeader {
                     })
                 })?,
             },
-            2 => {
-                let number = reader.u64()?;
-                let settles = reader.many(22, Reader::settle)?;
-                let content = bytes.slice(reader.offset()..);
-                return Ok(decode_batch(number, settles, content));
-            }
+            kind @ (2 | 20) => ToLeader::Batch {
+                number: reader.u64()?,
+                settles: reader.settles()?,
+                mode: mode(kind == 20),
+                content: reader.publishes()?,
+            },
             3 => ToLeader::Attach {
                 request: reader.u64()?,
                 attach: Box::new(reader.attach()?),
             },
-            4 => match (reader.u64()?, reader.u64()?) {
-                (NO_REQUEST, key) => ToLeader::StopDeliveries { key },
-                (request, key) => ToLeader::Cancel { request, key },
+            4 => ToLeader::Cancel {
+                request: reader.u64()?,
+                key: reader.u64()?,
             },
             5 => ToLeader::Release { key: reader.u64()? },
             6 => ToLeader::Credit {
@@ -174,7 +202,6 @@ impl ToLeader {
                 bytes: reader.u32()?,
             },
             7 => match (reader.u64()?, reader.u64()?, reader.flag()?, reader.u64()?) {
-                (request, NO_QUEUE, false, _) => ToLeader::LeaseProbe { request },
                 (request, queue, false, _) => ToLeader::Get {
                     request,
                     queue,
@@ -200,9 +227,9 @@ impl ToLeader {
                 seq: reader.u64()?,
                 reason: decode_reason(reader.u8()?).ok_or(Malformed(reader.offset() - 1))?,
             },
-            11 => match (reader.u64()?, reader.u32()?) {
-                (key, 0) => ToLeader::WindowFull { key },
-                (key, slots) => ToLeader::Grant { key, slots },
+            11 => ToLeader::Grant {
+                key: reader.u64()?,
+                slots: reader.u32()?,
             },
             12 => ToLeader::ShareWindow { key: reader.u64()? },
             13 => ToLeader::Delete {
@@ -211,7 +238,9 @@ impl ToLeader {
                 if_empty: reader.flag()?,
                 if_unused: reader.flag()?,
             },
-            14 => decode_stream_settle(reader.settle()?),
+            14 => ToLeader::SettleStream {
+                settle: reader.settle()?,
+            },
             15 => ToLeader::StreamQuery {
                 request: reader.u64()?,
                 queue: reader.u64()?,
@@ -224,7 +253,7 @@ impl ToLeader {
             },
             18 => ToLeader::Batch {
                 number: reader.u64()?,
-                settles: reader.many(22, Reader::settle)?,
+                settles: reader.settles()?,
                 mode: SettleMode::Prompt,
                 content: BatchContent::Step(Box::new(reader.step()?)),
             },
@@ -233,15 +262,57 @@ impl ToLeader {
                 batch: reader.u64()?,
                 id: TransactionId::decode(&mut reader)?,
             },
+            21 => ToLeader::Batch {
+                number: reader.u64()?,
+                settles: reader.settles()?,
+                mode: mode(reader.flag()?),
+                content: BatchContent::Annotations(Box::new(Annotations {
+                    queue: reader.u64()?,
+                    seq: reader.u64()?,
+                    encoded: reader.tail()?,
+                })),
+            },
+            22 => ToLeader::EarlyAcks {
+                acks: reader.settles()?,
+            },
+            23 => ToLeader::StopDeliveries { key: reader.u64()? },
+            24 => ToLeader::Get {
+                request: reader.u64()?,
+                queue: reader.u64()?,
+                holder: Some(reader.u64()?),
+            },
+            25 => ToLeader::Backlog {
+                request: reader.u64()?,
+                queue: reader.u64()?,
+                key: reader.u64()?,
+            },
+            26 => ToLeader::LeaseProbe {
+                request: reader.u64()?,
+            },
+            27 => ToLeader::WindowFull { key: reader.u64()? },
+            28 => ToLeader::Report {
+                queue: reader.u64()?,
+                key: reader.u64()?,
+                event: reader.event()?,
+            },
             _ => return Err(Malformed(0)),
         };
-        reader.end(msg)
+        reader.end(msg.reveal())
     }
 }
 
 impl FromLeader {
-    /// Appends the encoded message to `out`.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    /// Appends the message to `out`, in the form of the sender's data `version`.
+    pub fn encode(&self, out: &mut Vec<u8>, version: u16) {
+        if !DataFeature::DistinctForms.is_in(version)
+            && let Some(disguised) = self.disguise()
+        {
+            return disguised.write(out);
+        }
+        self.write(out);
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
         let mut writer = Writer(out);
         match self {
             FromLeader::Committed {
@@ -249,13 +320,16 @@ impl FromLeader {
                 last,
                 refused,
             } => {
-                writer.u8(1).u64(*first).u64(*last).count(refused.len());
+                let has_flags = refused.iter().any(|publishes| publishes.is_outcome_unknown);
+                writer.u8(if has_flags { 17 } else { 1 });
+                writer.u64(*first).u64(*last).count(refused.len());
                 for publishes in refused {
-                    writer
-                        .u64(publishes.batch)
-                        .count(publishes.encode_ops().count());
-                    for op in publishes.encode_ops() {
-                        writer.u32(op);
+                    writer.u64(publishes.batch).count(publishes.ops.len());
+                    for op in &publishes.ops {
+                        writer.u32(*op);
+                    }
+                    if has_flags {
+                        writer.u8(publishes.is_outcome_unknown.into());
                     }
                 }
             }
@@ -314,7 +388,7 @@ impl FromLeader {
                 writer.u8(10).u64(*request);
             }
             FromLeader::DeliveriesStopped => {
-                writer.u8(10).u64(NO_REQUEST);
+                writer.u8(18);
             }
             FromLeader::Standing { key, standing } => {
                 writer.u8(11).u64(*key).standing(*standing);
@@ -345,13 +419,15 @@ impl FromLeader {
     pub fn decode(bytes: &Bytes) -> Result<FromLeader, Malformed> {
         let mut reader = Reader::new(bytes);
         let msg = match reader.u8()? {
-            1 => FromLeader::Committed {
+            kind @ (1 | 17) => FromLeader::Committed {
                 first: reader.u64()?,
                 last: reader.u64()?,
                 refused: reader.many(12, |reader| {
-                    let batch = reader.u64()?;
-                    let ops = reader.many(4, |reader| Ok(reader.u32()?))?;
-                    Ok(RefusedPublishes::decode((batch, ops)))
+                    Ok(RefusedPublishes {
+                        batch: reader.u64()?,
+                        ops: reader.many(4, |reader| Ok(reader.u32()?))?,
+                        is_outcome_unknown: kind == 17 && reader.flag()?,
+                    })
                 })?,
             },
             2 => FromLeader::Renumbered {
@@ -385,9 +461,8 @@ impl FromLeader {
                 consumers: reader.u32()?,
             },
             9 => FromLeader::NotLeading,
-            10 => match reader.u64()? {
-                NO_REQUEST => FromLeader::DeliveriesStopped,
-                request => FromLeader::Ended { request },
+            10 => FromLeader::Ended {
+                request: reader.u64()?,
             },
             11 => FromLeader::Standing {
                 key: reader.u64()?,
@@ -413,8 +488,9 @@ impl FromLeader {
                     code => Err(Failure::from_code(code).ok_or(Malformed(reader.offset() - 1))?),
                 },
             },
+            18 => FromLeader::DeliveriesStopped,
             _ => return Err(Malformed(0)),
         };
-        reader.end(msg)
+        reader.end(msg.reveal())
     }
 }

@@ -56,8 +56,8 @@ use self::refusal_cells::RefusalCells;
 use self::state::SessionState;
 use self::transport::Transport;
 use super::protocol::{BatchContent, ConsumerEvent, SessionId, SettleMode, ToLeader};
-pub use crate::protocol::overloads::OUTCOME_UNKNOWN;
-use crate::protocol::overloads::key_generation;
+pub use crate::protocol::OUTCOME_UNKNOWN;
+use crate::protocol::version_10::key_generation;
 
 /// Limit on the bytes of deliveries in flight from the leader to one consumer.
 pub(crate) const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;

@@ -273,7 +273,7 @@ fn leader_frames_are_accepted_after_racing_announcements() {
     };
     let head = [6, 1, cluster.raft_groups().session_id().boot];
     let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
-    FromLeader::NotLeading.encode(&mut body);
+    FromLeader::NotLeading.encode(&mut body, leveret_cluster::version::NEWEST);
     let body = body.into();
     dispatch(&cluster.parts, session, LinkId(2), &Frame { header, body }).expect("a frame");
     assert_eq!(hosted.session.leader(), None);
