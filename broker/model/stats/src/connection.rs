@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{Counted, Flow, is_default};
 
 /// The client properties that are reserved for [version 10](crate::version_10::SentConnection).
-pub(crate) const PROTOCOL_PROPERTY: &str = "x-leveret-amqp-codec";
+pub(crate) const PROTOCOL_PROPERTY: &str = "x-leveret-protocol";
 pub(crate) const DETAILS_PROPERTY: &str = "x-leveret-details";
 
 /// A connection.

@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     const AMQP: &str = r#"{"id":"00000000000000000000000000000009","node":"n@h","name":"a -> b","user":"guest","vhost":"/","peer":"127.0.0.1:1","local":"127.0.0.1:2","tls":true,"client_name":"app","client_properties":{"product":"p"},"auth_mechanism":"PLAIN","flow":"blocked","received_bytes":{"count":0,"rate":0.0},"reads":3,"sent_bytes":{"count":0,"rate":0.0},"writes":4,"channel_max":5,"frame_max":6,"heartbeat_s":7,"channels":8,"connected_at_ms":10}"#;
-    const STOMP: &str = r#"{"id":"00000000000000000000000000000009","node":"n@h","name":"a -> b","user":"guest","vhost":"/","peer":"127.0.0.1:1","local":"127.0.0.1:2","tls":true,"client_name":"app","client_properties":{"product":"p","x-leveret-details":{"facts":{"ssl_hash":"sha256"},"pending_bytes":11},"x-leveret-amqp-codec":"Web STOMP 1.2"},"auth_mechanism":"PLAIN","flow":"blocked","received_bytes":{"count":0,"rate":0.0},"reads":3,"sent_bytes":{"count":0,"rate":0.0},"writes":4,"channel_max":5,"frame_max":6,"heartbeat_s":7,"channels":8,"connected_at_ms":10}"#;
+    const STOMP: &str = r#"{"id":"00000000000000000000000000000009","node":"n@h","name":"a -> b","user":"guest","vhost":"/","peer":"127.0.0.1:1","local":"127.0.0.1:2","tls":true,"client_name":"app","client_properties":{"product":"p","x-leveret-details":{"facts":{"ssl_hash":"sha256"},"pending_bytes":11},"x-leveret-protocol":"Web STOMP 1.2"},"auth_mechanism":"PLAIN","flow":"blocked","received_bytes":{"count":0,"rate":0.0},"reads":3,"sent_bytes":{"count":0,"rate":0.0},"writes":4,"channel_max":5,"frame_max":6,"heartbeat_s":7,"channels":8,"connected_at_ms":10}"#;
 
     fn received(json: &str) -> ConnectionReport {
         serde_json::from_str::<SentConnection>(json).unwrap().into()
