@@ -293,7 +293,7 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
     // command lines.
     let address = |name, variable| text(name).or_else(|| std::env::var(variable).ok());
     let to = address("to", "LEVERET_MIGRATE_TO");
-    let options = leveret_shovel::migrate::Options {
+    let options = leveret_migrate::Options {
         from: address("from", "LEVERET_MIGRATE_FROM")
             .ok_or("the source is missing: --from, or the variable LEVERET_MIGRATE_FROM")?,
         to: to.unwrap_or_else(|| "amqp+http://guest:guest@127.0.0.1:15672".to_owned()),
@@ -307,9 +307,9 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
         allow_drops: matches.get_flag("allow-drops"),
     };
     if matches.get_flag("live") {
-        leveret_shovel::migrate::run_live(&options, matches.get_flag("finish"))
+        leveret_migrate::run_live(&options, matches.get_flag("finish"))
     } else {
-        leveret_shovel::migrate::run(&options)
+        leveret_migrate::run(&options)
     }
 }
 

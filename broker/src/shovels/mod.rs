@@ -5,7 +5,7 @@
 //! only after the destination confirms.
 //!
 //! Shovels run on their own single-worker runtime. Their connections to this node are served like
-//! any other. `leveret_shovel::transfer` bounds the messages that they hold.
+//! any other. `leveret_transfer` bounds the messages that they hold.
 
 mod check;
 pub(crate) mod configured;

@@ -2,7 +2,7 @@
 //!
 //! A *link* fetches messages from one *upstream* broker for one exchange or queue of this broker,
 //! the *downstream*. It is an AMQP client of both, and moves messages with the shovel's
-//! [`Transfer`](leveret_shovel::transfer::Transfer). Links store nothing: they are derived from
+//! [`Transfer`](leveret_transfer::Transfer). Links store nothing: they are derived from
 //! the metadata, so any node can take one over.
 //!
 //! - `upstream` and `plan` derive the links from parameters and policies.

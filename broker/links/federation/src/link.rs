@@ -10,9 +10,9 @@ use leveret_client::amqp::{Client, Closed};
 use leveret_node::Node;
 use leveret_shovel::connect::Connector;
 use leveret_shovel::shovel::Host;
-use leveret_shovel::transfer::{Failure, Plan};
 use leveret_stats::{LinkReport, LinkState};
 use leveret_topology::{Binding, Topology};
+use leveret_transfer::{Failure, Plan};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

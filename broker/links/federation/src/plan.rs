@@ -157,8 +157,8 @@ fn add_links(topology: &Topology, vhost: &VHost, plan: &mut Plan) {
 pub(crate) mod tests {
     use std::time::Duration;
 
-    use leveret_shovel::definition::AckMode;
     use leveret_topology::{HashingAlgorithm, ImportOptions, ImportPlan};
+    use leveret_transfer::AckMode;
     use serde_json::{Value, json};
 
     use super::*;

@@ -18,9 +18,8 @@ use leveret_amqp_codec::{FieldTable, Method};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Delivery, short};
 use leveret_node::Node;
-use leveret_shovel::definition::{AckMode, Forward};
-use leveret_shovel::transfer::{Failure, Transfer, Watch};
 use leveret_topology::QueueInfo;
+use leveret_transfer::{AckMode, Failure, Forward, Transfer, Watch};
 use tokio::time::{Instant, sleep};
 
 use crate::headers::{add_queue_hop, forwarded_properties};

@@ -6,9 +6,9 @@ use leveret_amqp_codec::FieldTable;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::link::federation::{UPSTREAM, UPSTREAM_SET, upstream_uris, validate};
 use leveret_node::NEEDS_REVIEW;
-use leveret_shovel::definition::AckMode;
 use leveret_topology::setting::{self, Setting};
 use leveret_topology::{Pattern, Policy, VHost};
+use leveret_transfer::AckMode;
 use serde_json::Value;
 
 /// The argument that marks the objects of a link. Such a queue is never federated itself.

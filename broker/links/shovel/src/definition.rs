@@ -11,6 +11,7 @@ use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Closed, Content, Delivery, Link, short};
 use leveret_client::link::shovel::{PROPERTIES, validate};
 use leveret_topology::arguments_from_json;
+use leveret_transfer::{AckMode, Forward, without_bcc};
 use serde_json::{Map, Value};
 
 /// The default limit on messages in flight.
@@ -25,17 +26,6 @@ const LIFETIME_S_MIN: u64 = 60;
 const FORWARD_HEADER: &str = "x-shovelled";
 /// The header with the time at which a message was shovelled.
 const TIMESTAMP_HEADER: &str = "x-shovelled-timestamp";
-
-/// When a message is acknowledged at the source.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AckMode {
-    /// Once the destination has confirmed it: nothing is lost.
-    OnConfirm,
-    /// Once it was written to the destination's connection.
-    OnPublish,
-    /// Never: the shovel consumes in no-ack mode.
-    NoAck,
-}
 
 /// When a shovel ends by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -505,9 +495,6 @@ impl Definition {
     }
 }
 
-/// The publish method for a message, and its encoded properties if they changed.
-pub type Forward = (BasicPublish, Option<Vec<u8>>);
-
 /// The details of one hop, for the forwarding headers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Way<'a> {
@@ -519,15 +506,6 @@ pub(crate) struct Way<'a> {
     pub dest_uri: &'a str,
     /// Milliseconds since 1970.
     pub now_ms: u64,
-}
-
-/// Removes the header `BCC`. `None` if the message has none.
-pub(crate) fn without_bcc(properties: &[u8]) -> Option<Vec<u8>> {
-    let raw = PropertiesRef::new(properties).headers()?;
-    raw.get(b"BCC")?;
-    let mut headers = raw.decode().ok()?;
-    while headers.remove("BCC").is_some() {}
-    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
 }
 
 /// Renames `CC` and removes `BCC`, which would route copies to other queues and hide that the

@@ -10,9 +10,9 @@ use leveret_amqp_codec::method::BasicQos;
 use leveret_amqp_codec::{Method, ReplyCode};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed};
+use leveret_transfer::{Failure, Transfer, Watch};
 
 use crate::connect::Connector;
-use crate::transfer::{Failure, Transfer, Watch};
 
 /// The longest time for which the second connection holds up its transfer.
 const TIMEOUT: Duration = Duration::from_secs(3);

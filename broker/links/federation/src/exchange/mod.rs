@@ -18,10 +18,9 @@ use leveret_amqp_codec::{FieldTable, PropertiesRef};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Delivery, short};
 use leveret_node::Node;
-use leveret_shovel::definition::Forward;
 use leveret_shovel::renewal::Renewal;
-use leveret_shovel::transfer::{Failure, Transfer, Watch};
 use leveret_topology::{ExchangeInfo, HopLimit, RECEIVED_FROM};
+use leveret_transfer::{Failure, Forward, Transfer, Watch};
 use tokio::time::{Instant, sleep};
 
 use crate::headers::{add_exchange_hop, forwarded_properties};

@@ -1,14 +1,11 @@
 //! A shovel's position in a stream. The host stores it, so it outlasts restarts and moves.
 
 use std::collections::BTreeMap;
-use std::hash::Hasher;
 
-use fnv::FnvHasher;
 use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef};
 use leveret_client::amqp::{Delivery, STREAM_OFFSET};
+use leveret_transfer::{HELD_BACK_MAX, UNCONFIRMED_MAX, hash_of};
 use serde::{Deserialize, Serialize};
-
-use crate::transfer::{HELD_BACK_MAX, UNCONFIRMED_MAX};
 
 pub(crate) use self::passed::Passed;
 
@@ -40,15 +37,6 @@ impl Mark {
         let hash = hash_of(&[id, numbers.as_flattened(), start]);
         Some(Mark(offset.as_integer()?, hash))
     }
-}
-
-/// The 64-bit FNV-1a hash of the concatenated parts. It is stored, so it must not change.
-pub(crate) fn hash_of(parts: &[&[u8]]) -> u64 {
-    let mut hasher = FnvHasher::default();
-    for part in parts {
-        hasher.write(part);
-    }
-    hasher.finish()
 }
 
 /// How many messages before the end of a stream a consumer starts, if it asks for `next` or `last`.

@@ -3,6 +3,7 @@
 use leveret_amqp_codec::method::{BasicCancel, QueueBind};
 use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{CloseCause, STREAM_OFFSET, short};
+use leveret_transfer::{CONSUMER_TAG, Failure, Plan, Transfer};
 use tokio::time::Instant;
 
 use super::progress::Watching;
@@ -13,7 +14,6 @@ use crate::declared::Declared;
 use crate::definition::{Definition, DeleteAfter, PREFETCH, Source, Target};
 use crate::position::{Offsets, Passed, Position};
 use crate::renewal::{Renewal, put_unless_behind};
-use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer};
 
 /// The interval at which a changed position is stored, and bindings are made again.
 const TICK: std::time::Duration = std::time::Duration::from_secs(1);

@@ -1,11 +1,11 @@
 //! The callbacks of a shovel's transfer, which keep its status and stream offsets current.
 
 use leveret_client::amqp::{Closed, Delivery};
+use leveret_transfer::{Forward, Unroutable, Watch};
 
 use super::Shovel;
-use crate::definition::{Forward, Way};
+use crate::definition::Way;
 use crate::position::Offsets;
-use crate::transfer::{Unroutable, Watch};
 
 /// The entry of [`super::Status::ends`] that counts the messages which the destination routed nowhere.
 const DROPPED: &str = "messages_dropped";

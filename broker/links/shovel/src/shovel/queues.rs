@@ -5,10 +5,11 @@ use leveret_amqp_codec::{FieldTable, Method, ReplyCode};
 use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{Client, Closed, short};
 use leveret_topology::setting;
+use leveret_transfer::AckMode;
 
 use super::Shovel;
 use crate::connect::Connector;
-use crate::definition::{AckMode, Definition, DeleteAfter, Queue, Source};
+use crate::definition::{Definition, DeleteAfter, Queue, Source};
 
 impl Shovel {
     /// The durable queue that collects the messages of a `src-exchange`.
@@ -26,7 +27,7 @@ impl Shovel {
         let is_remote = src_uris.iter().any(|uri| uri.host.is_some());
         let cluster = is_remote.then(|| self.host.cluster_name());
         let identity = serde_json::json!([cluster, vhost, name, exchange, key]).to_string();
-        let hash = crate::position::hash_of(&[identity.as_bytes()]);
+        let hash = leveret_transfer::hash_of(&[identity.as_bytes()]);
         Some(format!("shovel: {name:.50} {hash:016x}"))
     }
 

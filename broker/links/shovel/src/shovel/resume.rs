@@ -7,10 +7,10 @@ use leveret_amqp_codec::FieldTable;
 use leveret_amqp_codec::method::{BasicConsume, BasicQos};
 use leveret_client::amqp::uri::{Uri, VHOST};
 use leveret_client::amqp::{Client, Closed, Event, STREAM_OFFSET, short};
+use leveret_transfer::{CONSUMER_TAG, Failure};
 
 use super::Shovel;
 use crate::position::{Mark, Passed, Position, distance_from_end};
-use crate::transfer::{CONSUMER_TAG, Failure};
 
 /// The time after which a remote stream counts as having no message at an offset.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);

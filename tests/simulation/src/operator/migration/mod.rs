@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use leveret_client::http::{Limits, Method, Server};
-use leveret_shovel::migrate::{Options, run_live_until};
+use leveret_migrate::{Options, run_live_until};
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::Duration;
