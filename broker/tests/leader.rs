@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_body_store::BodyStore;
 use leveret_cluster::GroupId;
 use leveret_node::pending_reply::{PendingReply, Question};
 use leveret_queue::{
@@ -22,8 +23,8 @@ use leveret_replication::leader::{
 };
 use leveret_replication::session::{GroupSession, Leader, Refused};
 use leveret_replication::{
-    Attach, BatchContent, BodyStore, Claim, Forwarding, FromLeader, GroupHost, InitialCredit,
-    LeasePeriod, RefusedPublishes, SettleMode, Settlement, ToLeader, Transport,
+    Attach, BatchContent, Claim, Forwarding, FromLeader, GroupHost, InitialCredit, LeasePeriod,
+    RefusedPublishes, SettleMode, Settlement, ToLeader, Transport,
 };
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig, RecordKind};

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use leveret_amqp_codec::Method;
 use leveret_amqp_codec::method::{BasicAck, BasicReject, QueueDeclare, TxCommit, TxSelect};
+use leveret_body_store::BodyStore;
 use leveret_config::Limit;
 use leveret_node::{Node, Submission};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, EntryBuilder, Location, Message, NewMessage, Store};
-use leveret_replication::BodyStore;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::disk::{DirLock, Disk, DiskFile, Space};
 use leveret_storage::{Journal, JournalConfig, SyncPolicy};

@@ -29,7 +29,14 @@ const MODULES: [(&str, &[&str]); 8] = [
             "leveret_node::session::consumer_checks",
         ],
     ),
-    ("queue", &["leveret_node::queues", "leveret_replication"]),
+    (
+        "queue",
+        &[
+            "leveret_node::queues",
+            "leveret_body_store",
+            "leveret_replication",
+        ],
+    ),
     (
         "mirroring",
         &[

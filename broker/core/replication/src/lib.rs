@@ -44,10 +44,9 @@
 //! | [`proposals`] | metadata commands: numbered, resent after a failover, applied once |
 //! | [`transfer`] | resumable snapshots for replicas that are new or far behind |
 //! | [`digests`] | state digests for `leveret ctl check_mirrors` |
-//! | [`BodyStore`] | message bodies on disk, on standalone nodes too |
 //! | [`slices`] | the group lock, which reports holds of over 100 ms |
-//! | [`index`] | the queues' index in files, on standalone nodes too |
 //! | [`lost`] | replaces log entries that no member can read |
+//! | [`verify`] | checks the index files that a checkpoint names |
 //!
 //! [`GroupSession`]: session::GroupSession
 //! [`GroupSession::committed`]: session::GroupSession::committed
@@ -60,45 +59,27 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
-mod body_store;
-mod budget;
 mod credit;
-pub mod damage;
 pub mod digests;
-pub mod dispatch_rules;
-pub mod index;
 pub mod leader;
-mod live;
 pub mod lost;
-mod pins;
 pub mod proposals;
 mod protocol;
-mod reader;
-mod references;
-mod relocate;
 mod reply;
-mod retries;
 pub mod session;
 pub mod slices;
 mod staging;
-mod tenants;
 pub mod transfer;
+pub mod verify;
 
-pub use body_store::BodyStore;
-pub use budget::MemoryBudget;
 pub use leader::host::GroupHost;
 pub use leader::moves::{Bundle, CopyRound, GroupMoves, Outgoing, Step, StepState};
-pub use pins::{Pins, SegmentPin};
 pub use protocol::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, ConsumerKey, FromLeader,
-    InitialCredit, Item, Malformed, ReceivedBodies, RefusedPublishes, SettleMode, Settlement,
-    StepAction, ToLeader, TransactionStep, packed,
+    InitialCredit, Item, Malformed, RefusedPublishes, SettleMode, Settlement, StepAction, ToLeader,
+    TransactionStep, packed,
 };
-pub use reader::LocatorBuilder;
-pub use reader::blocks::{Block, BlockRequest};
-pub use relocate::{RELOCATE_SLICE, relocate_segments};
 pub use reply::{QueueReply, Reply};
 pub use session::forwarding::{Forwarding, MovedQueue, SwitchedSession};
 pub use session::lease::LeasePeriod;
 pub use session::transport::Transport;
-pub use tenants::Tenants;

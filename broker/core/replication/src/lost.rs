@@ -9,14 +9,14 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
+use leveret_body_store::damage::visit_payload;
+use leveret_body_store::index;
 use leveret_cluster::GroupId;
 use leveret_queue::entry::EntryReader;
 use leveret_queue::entry::batch::{self, BatchBuilder, Part};
 use leveret_queue::{QueueId, Replica, Seq, SessionId};
 use leveret_storage::disk::Disk;
 
-use crate::damage::visit_payload;
-use crate::index;
 use crate::leader::replica_bytes;
 
 /// A filler starts by forgetting this session, which no node has.

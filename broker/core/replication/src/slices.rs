@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use leveret_body_store::{BodyStore, Tenants};
 use leveret_cluster::GroupId;
 use leveret_host::{Age, SerialPart, SerialTimer};
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::tenants::Tenants;
 
 /// The duration from which a slice is reported.
 pub(crate) const LONG_SLICE: Duration = Duration::from_millis(100);
@@ -92,7 +92,7 @@ pub struct TimedMutex<T> {
     group: GroupId,
     mutex: Mutex<T>,
     holder_may_block: AtomicBool,
-    pub(crate) tenants: Option<std::sync::Arc<Tenants>>,
+    tenants: Option<Arc<Tenants>>,
 }
 
 /// Holds a [`TimedMutex`].
@@ -112,6 +112,14 @@ impl<T> TimedMutex<T> {
             mutex: Mutex::new(value),
             holder_may_block: AtomicBool::new(false),
             tenants: None,
+        }
+    }
+
+    /// Creates the lock of `group`, whose warnings name the queues of `store`.
+    pub fn with_names(store: &BodyStore, group: GroupId, value: T) -> TimedMutex<T> {
+        TimedMutex {
+            tenants: Some(Arc::clone(Tenants::of(store))),
+            ..TimedMutex::new(group, value)
         }
     }
 

@@ -341,10 +341,10 @@ mod tests {
     use leveret_storage::{Journal, JournalConfig};
 
     use super::*;
-    use crate::BodyStore;
-    use crate::damage::Unreadable;
     use crate::session::Leader;
     use crate::{FromLeader, GroupHost};
+    use leveret_body_store::BodyStore;
+    use leveret_body_store::damage::Unreadable;
 
     const GROUP: GroupId = 256;
     const QUEUE: QueueId = 5;

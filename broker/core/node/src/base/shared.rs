@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use leveret_body_store::BodyStore;
 use leveret_bytes::{HasClusterVersion, HasDataVersion};
 use leveret_cluster::LogStore;
 use leveret_cluster::version::Version;
 use leveret_config::Config;
 use leveret_host::machine::host_name;
 use leveret_net::RefusalLog;
-use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
 use leveret_topology::{Budget, Compatibility, QuorumRules, Refusal, Routing, Topology};

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 
 use atomic_waker::AtomicWaker;
+use leveret_body_store::MemoryBudget;
 use leveret_queue::{DELIVERIES_KEPT, Delivery, Link, Waiter};
-use leveret_replication::MemoryBudget;
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_body_store::LocatorBuilder;
 use leveret_host::Age;
-use leveret_replication::LocatorBuilder;
 
 use crate::Storage;
 

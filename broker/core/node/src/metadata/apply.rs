@@ -2,9 +2,9 @@
 //! connections. Queue machines are updated under the metadata lock, so they change in command
 //! order.
 
+use leveret_body_store::Tenants;
 use leveret_cluster::version::Version;
 use leveret_queue::history;
-use leveret_replication::Tenants;
 use leveret_topology::{
     Command, DeleteVhost, Destination, Outcome, OwnerId, PutVhost, RestoreHold, SESSION_TAKEN_OVER,
     Topology,

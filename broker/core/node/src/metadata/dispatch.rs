@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use leveret_amqp_codec::PropertiesRef;
+use leveret_body_store::dispatch_rules::DispatchRules;
 use leveret_queue::Message;
 use leveret_queue::dispatch::{KeyRules, KeySource, Rate, Rules};
-use leveret_replication::dispatch_rules::DispatchRules;
 use leveret_topology::{MessageKey, Outcome, QueueInfo, Topology};
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Applies the committed commands and the snapshots of a cluster's metadata group.
 
+use leveret_body_store::Tenants;
 use leveret_queue::SessionId;
-use leveret_replication::Tenants;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::Applied;
 use leveret_topology::{Refusal, Topology, Unfinished};

@@ -17,10 +17,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_body_store::BodyStore;
 use leveret_cluster::{GroupId, GroupLog};
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{Effects, Location, Machine, QueueId, Seq};
-use leveret_replication::BodyStore;
 use leveret_replication::slices::{TimedGuard, TimedMutex};
 use leveret_storage::AppendError;
 use leveret_trace::Tracing;
@@ -80,7 +80,8 @@ impl QueueGroup {
         let next = machine.next_timer_ms().unwrap_or(u64::MAX);
         QueueGroup {
             id,
-            state: store.group_lock(
+            state: TimedMutex::with_names(
+                &store,
                 id,
                 State {
                     machine,

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_body_store::index;
 use leveret_cluster::version::NEWEST;
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::entry::Overflowed;
 use leveret_queue::{Machine, Settings, checkpoint};
-use leveret_replication::index;
+use leveret_replication::verify::verify_checkpoint;
 use leveret_storage::checkpoint::{Checkpoint, CheckpointError};
 use leveret_storage::disk::Disk;
 use leveret_storage::{Record, ReplayError};
@@ -112,9 +113,7 @@ impl Replica for Recovery {
 
     fn verify(&mut self, found: &Checkpoint) -> Result<(), CheckpointError> {
         let files = self.index_dir.as_ref();
-        files.map_or(Ok(()), |(disk, dir)| {
-            index::verify_checkpoint(&**disk, dir, found)
-        })
+        files.map_or(Ok(()), |(disk, dir)| verify_checkpoint(&**disk, dir, found))
     }
 
     fn replay(&mut self, group: GroupId, record: Record) -> Result<(), ReplayError> {

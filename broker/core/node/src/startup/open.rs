@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use leveret_body_store::{BodyStore, Tenants};
 use leveret_cluster::version::{NEWEST, OLDEST_SERVED};
 use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
 use leveret_config::Config;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
 use leveret_queue::{BoundLog, Effects, Machine};
-use leveret_replication::{BodyStore, Tenants};
 use leveret_storage::disk::Disk;
 use tokio::sync::Notify;
 

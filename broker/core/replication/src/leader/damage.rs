@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use leveret_body_store::damage::Unreadable;
 use leveret_queue::{Effects, Location, Machine, QueueId, Replica, Seq};
 use leveret_storage::{AppendError, RecordKind};
 
 use super::ReplicatedGroup;
-use crate::damage::Unreadable;
 use crate::transfer::LostBySegment;
 
 impl ReplicatedGroup {

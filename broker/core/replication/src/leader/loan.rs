@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use crate::MemoryBudget;
+use leveret_body_store::MemoryBudget;
+
 use crate::credit::POOL_BYTES;
 use crate::session::CONSUMER_CREDIT_BYTES;
 
@@ -101,14 +102,9 @@ mod tests {
     use super::*;
 
     fn budget(watermark_bytes: u64) -> Arc<MemoryBudget> {
-        Arc::new(MemoryBudget {
-            gauge: Arc::default(),
-            limit_bytes: u64::MAX.into(),
-            other_bytes: 0.into(),
-            watermark_bytes: watermark_bytes.into(),
-            is_critical: false.into(),
-            lent_credit: 0.into(),
-        })
+        let budget = MemoryBudget::new(Arc::default(), u64::MAX);
+        budget.compare(0, watermark_bytes);
+        Arc::new(budget)
     }
 
     /// Runs a consumer that takes `bytes_per_us`, and returns each window only when it has taken all

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use leveret_body_store::sharing::ReceivedBodies;
 use leveret_queue::entry::batch::read_messages;
 use leveret_queue::{Location, QueueId, Run, Seq, Stored};
 use parking_lot::Mutex;
@@ -12,7 +13,6 @@ use rustc_hash::FxHashMap;
 
 use super::ReplicatedGroup;
 use super::repair::first_run;
-use crate::protocol::ReceivedBodies;
 use crate::protocol::packed::References;
 
 /// Limit on the queues of a group that have a cursor.
@@ -128,7 +128,7 @@ impl Lookup {
         run.location = group.cursors.start_of(queue, &run);
         match group
             .store
-            .reader
+            .reader()
             .read_run(group.id, queue, run, false, &mut found)
         {
             Ok(bytes) => *examined += bytes,
@@ -144,13 +144,13 @@ impl Lookup {
     fn read_in_background(&mut self, run: Run) {
         let result = Arc::downgrade(self.read.insert(Arc::default()));
         let (group, queue) = (Arc::downgrade(&self.group), self.queue);
-        self.group.store.reader.spawn(Box::new(move || {
+        self.group.store.reader().spawn(Box::new(move || {
             if let (Some(result), Some(group)) = (result.upgrade(), group.upgrade()) {
                 let mut found = Vec::new();
                 // The journal reports damage itself, and the leader sends what is not found.
                 let _ = group
                     .store
-                    .reader
+                    .reader()
                     .read_run(group.id, queue, run, true, &mut found);
                 // The search may have timed out. The next one then starts from here.
                 group.cursors.note(queue, &found);

@@ -71,6 +71,7 @@ use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use leveret_body_store::BodyStore;
 use leveret_cluster::GroupId;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{Location, QueueId, Replica, Settings};
@@ -87,7 +88,6 @@ pub(crate) use self::state::uses_queue;
 use super::protocol::SessionId;
 use super::session::Leader;
 use super::staging::Staging;
-use crate::BodyStore;
 use crate::digests::RecentDigests;
 use crate::slices::{TimedGuard, TimedMutex};
 
@@ -197,12 +197,13 @@ impl ReplicatedGroup {
         store: Arc<BodyStore>,
         host: Arc<dyn GroupHost>,
     ) -> ReplicatedGroup {
-        store.reader.set_replicated();
+        store.reader().set_replicated();
         ReplicatedGroup {
             id,
             node,
             refusals: Mutex::new(Refusals::from_checkpoint(&replica)),
-            state: store.group_lock(
+            state: TimedMutex::with_names(
+                &store,
                 id,
                 State {
                     replica,

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use leveret_body_store::MemoryBudget;
 use leveret_queue::Waiter;
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::loan::Loan;
-use crate::MemoryBudget;
 use crate::credit::POOL_BYTES;
 use crate::protocol::SessionId;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use leveret_body_store::Tenants;
 use leveret_cluster::ids::Boot;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::{BatchBuilder, EntryReader, Part};
@@ -64,7 +65,7 @@ impl ReplicatedGroup {
                 let id = CheckId::of(*session, *number);
                 if let Some(digest) = state.digests.reserve(id) {
                     let replica = state.replica.clone();
-                    self.store.reader.spawn(Box::new(move || {
+                    self.store.reader().spawn(Box::new(move || {
                         digest.get_or_init(|| ReplicaDigest::queues(index, &replica));
                     }));
                 }
@@ -93,7 +94,7 @@ impl ReplicatedGroup {
             if let Some((queue, account)) = leading.machine.find_unbalanced(queues_of(&applied)) {
                 // The replica is not affected, and the next era builds the machine from it.
                 assert!(!leveret_host::is_simulated(), "queue {queue}: {account:?}");
-                let (vhost, name) = self.store.tenants.names(queue).unzip();
+                let (vhost, name) = Tenants::of(&self.store).names(queue).unzip();
                 tracing::error!(
                     group = self.id,
                     vhost = vhost.as_deref(),

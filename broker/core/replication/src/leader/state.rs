@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use bytes::Bytes;
+use leveret_body_store::BodyStore;
 use leveret_cluster::ids::Boot;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::entry::REFUSABLE;
@@ -19,7 +20,6 @@ use super::actions::{Action, SharedActions};
 use super::link::{Attached, ConsumerLink, session_limiter};
 use super::pending_delete::PendingDelete;
 use super::{ACKS_HELD_MS, BATCH_BYTES_MAX, LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
-use crate::BodyStore;
 use crate::protocol::{
     Attach, BatchContent, Claim, ConsumerKey, FromLeader, InitialCredit, SessionId, SettleMode,
     Settlement, ToLeader,

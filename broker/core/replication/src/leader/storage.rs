@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use leveret_body_store::{BodyStore, RELOCATE_SLICE};
 use leveret_cluster::log::compactor::{Compactable, Messages};
 use leveret_cluster::log::reclaim::{Live, ReclaimError};
 use leveret_queue::{Location, QueueId, QueueState, Replica, Seq};
@@ -12,7 +13,6 @@ use leveret_queue::{Location, QueueId, QueueState, Replica, Seq};
 use super::ReplicatedGroup;
 use super::refusals::Refusals;
 use crate::staging::Staging;
-use crate::{BodyStore, RELOCATE_SLICE};
 
 /// Copies the locations of all messages in a replica, for work outside the group's lock.
 fn filled_queues(replica: &Replica) -> Vec<(QueueId, QueueState)> {

@@ -27,8 +27,6 @@ mod wire;
 pub use leveret_queue::SessionId;
 
 pub use self::from_leader::{FromLeader, Item, RefusedPublishes};
-pub use self::sharing::ReceivedBodies;
-pub(crate) use self::sharing::share_read;
 pub use self::to_leader::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, InitialCredit, SettleMode, Settlement,
     ToLeader,

@@ -1,26 +1,15 @@
 //! Keeps a large message in memory once while a leader sends it to many consumers on another node.
 //!
 //! The sender's frames refer to the message instead of copying it. A receiver that gets it again
-//! replaces the copy by an identical one that it still holds. Reads from disk are shared in the same
-//! way.
-
-use std::hash::BuildHasher;
-use std::sync::LazyLock;
+//! replaces the copy by an identical one that it still holds: see [`ReceivedBodies`].
 
 use bytes::Bytes;
-use leveret_queue::entry::WeakMessage;
+use leveret_body_store::sharing::{ReceivedBodies, SHARED_BYTES_MIN};
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{EntryBuf, Message, has_copies};
-use parking_lot::Mutex;
-use rustc_hash::{FxBuildHasher, FxHashMap};
 
 use super::codec::Writer;
 use super::{FromLeader, Malformed};
-
-/// Messages of this size and larger are shared.
-const SHARED_BYTES_MIN: usize = 32 << 10;
-/// Bytes at each end of a message that select the candidate for a full comparison.
-const SAMPLE_BYTES: usize = 512;
 
 /// Whether an op is a part of its own in a frame. The transport finds the copies that several groups
 /// deliver only in such parts.
@@ -59,11 +48,6 @@ pub(super) fn counted(op: Bytes) -> Option<Message> {
     let _charge = Charge::new(Area::RemoteDeliveries, op.len());
     let entry = EntryBuf::shared(Bytes::from_owner(Counted { frame: op, _charge }));
     Message::in_buffer(&entry, 0..entry.len())
-}
-
-/// A hash of both ends of an op.
-pub(super) fn sample(op: &[u8]) -> u64 {
-    FxBuildHasher.hash_one((op.get(..SAMPLE_BYTES), op.rchunks(SAMPLE_BYTES).next()))
 }
 
 /// A frame that is being encoded, in which each large message is a part of its own.
@@ -126,17 +110,6 @@ impl FromLeader {
     }
 }
 
-/// The large messages that a node has received from leaders and still holds.
-#[derive(Debug, Default)]
-pub struct ReceivedBodies(Mutex<Known>);
-
-#[derive(Debug, Default)]
-struct Known {
-    by_sample: FxHashMap<u64, WeakMessage>,
-    /// The size of `by_sample` at which freed messages are removed from it.
-    prune_at: usize,
-}
-
 impl FromLeader {
     /// Decodes like [`FromLeader::decode`], and shares large messages with earlier deliveries.
     ///
@@ -157,39 +130,6 @@ impl FromLeader {
             }
         }
         Ok(decoded)
-    }
-}
-
-impl ReceivedBodies {
-    /// Replaces a large message by an identical one that is still in memory.
-    pub(super) fn share(&self, message: &mut Message) {
-        let op = message.op_bytes();
-        if op.len() < SHARED_BYTES_MIN {
-            return;
-        }
-        let sample = sample(op);
-        let earlier = self.0.lock().by_sample.get(&sample).cloned();
-        match earlier.and_then(|earlier| earlier.upgrade()) {
-            Some(earlier) if earlier.op_bytes() == op => *message = earlier,
-            _ => {
-                let mut known = self.0.lock();
-                if known.by_sample.len() >= known.prune_at {
-                    known.by_sample.retain(|_, held| held.upgrade().is_some());
-                    known.prune_at = 2 * known.by_sample.len() + 64;
-                }
-                known.by_sample.insert(sample, message.downgrade());
-            }
-        }
-    }
-}
-
-/// Replaces a large message that was read from disk by an identical one that is still in memory.
-/// Each queue of a fanout reads the message by itself.
-#[inline]
-pub(crate) fn share_read(message: &mut Message) {
-    static READ: LazyLock<ReceivedBodies> = LazyLock::new(ReceivedBodies::default);
-    if message.encoded_len() >= SHARED_BYTES_MIN && message.chunk_of_view().is_none() {
-        READ.share(message);
     }
 }
 

@@ -8,6 +8,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use leveret_body_store::sharing::ReceivedBodies;
 use leveret_queue::{DeadReason, Message, Settle, SettleCause, SettledRange, Standing, Start};
 
 use super::packed::{Packer, Packing, Unpacker};

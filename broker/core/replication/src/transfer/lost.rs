@@ -9,11 +9,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
+use leveret_body_store::damage::Unreadable;
+use leveret_body_store::live::Reference;
 use leveret_bytes::{ByteReader, Invalid};
 use leveret_queue::{QueueId, QueueState, Seq};
-
-use crate::damage::Unreadable;
-use crate::live::Reference;
 
 /// Limit on the messages of one chunk.
 const CHUNK_MESSAGES_MAX: usize = 4096;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
+use leveret_body_store::live::{LiveMessages, Reference, Source};
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::snapshot::CHUNK_BYTES_MAX;
 use leveret_queue::{EntryBuilder, Message, QueueId, QueueState, Replica};
@@ -11,7 +12,6 @@ use leveret_storage::{Journal, Location};
 use rustc_hash::FxHashMap;
 
 use super::lost::{Lost, LostBySegment};
-use crate::live::{LiveMessages, Reference, Source};
 use crate::staging::Ranges;
 
 /// The part of a segment that has yet to be read.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use leveret_body_store::SegmentPin;
 use leveret_cluster::GroupId;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
@@ -10,7 +11,6 @@ use leveret_node::backup::{BackupError, Capture, ReplicaCapture};
 use leveret_node::session::amended_properties;
 use leveret_queue::capture::{CaptureReader, Position, QueueCapture};
 use leveret_queue::{Message, MessageState, QueueId, StoreError};
-use leveret_replication::SegmentPin;
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leveret_body_store::BodyStore;
 use leveret_config::Config;
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{QueueClock, Store};
-use leveret_replication::BodyStore;
 use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
 

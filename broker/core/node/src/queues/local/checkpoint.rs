@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use leveret_body_store::relocate_segments;
 use leveret_cluster::GroupId;
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::log::reclaim::{Reclaim, ReclaimError, Snapshot};
 use leveret_queue::{EntryBuf, Location, Machine, StoreError};
-use leveret_replication::relocate_segments;
 use leveret_storage::Record;
 
 use super::QueueGroup;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use leveret_body_store::RELOCATE_SLICE;
 use leveret_cluster::log::compactor::{Compactable, Messages};
 use leveret_queue::{Location, QueueId, Seq, StoreError};
-use leveret_replication::RELOCATE_SLICE;
 
 use super::QueueGroup;
 use crate::queues::follow_up::FollowUp;

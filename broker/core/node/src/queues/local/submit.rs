@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use leveret_body_store::BodyStore;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{EntryBuf, EntryBuilder, Location, SettleRange};
-use leveret_replication::BodyStore;
 use leveret_replication::slices::TimedGuard;
 use leveret_storage::AppendError;
 
@@ -164,7 +164,7 @@ impl Queues {
             follow_up.merge(more);
             if offsets < refused.ops() && !journal.is_starved() {
                 // A starved journal has already logged the cause.
-                let tenants = leveret_replication::Tenants::of(&self.base.bodies);
+                let tenants = leveret_body_store::Tenants::of(&self.base.bodies);
                 let (vhost, queue) = refused.queues().find_map(|id| tenants.names(id)).unzip();
                 let client = publisher.and_then(|outbox| self.base.connections.owner_of(outbox));
                 tracing::warn!(

@@ -25,9 +25,9 @@ mod scrub;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leveret_body_store::damage::Unreadable;
 use leveret_cluster::GroupId;
 use leveret_host::sync::WaitMutex;
-use leveret_replication::damage::Unreadable;
 use leveret_stats::DamageReport;
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::disk::Disk;

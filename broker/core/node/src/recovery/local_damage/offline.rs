@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
-use leveret_replication::index::verify_checkpoint;
+use leveret_replication::verify::verify_checkpoint;
 use leveret_stats::Loss;
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Checkpoint, CheckpointError, Covers};

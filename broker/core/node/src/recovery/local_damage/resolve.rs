@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use leveret_body_store::damage::{Unreadable, Unseen};
 use leveret_cluster::GroupId;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{Location, QueueId, Seq};
-use leveret_replication::damage::{Unreadable, Unseen};
 use leveret_storage::{DamagedRange, Journal};
 
 use super::ledger::queue_loss;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use leveret_body_store::damage::visit_messages;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
@@ -19,7 +20,6 @@ use leveret_cluster::repair::table::{Action, Finding, Message, decide};
 use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, proven_entries};
 use leveret_cluster::{GroupId, is_placed};
 use leveret_queue::{QueueId, Seq};
-use leveret_replication::damage::visit_messages;
 use leveret_replication::leader::Copies;
 use leveret_storage::checkpoint;
 use leveret_storage::disk::HostDisk;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use leveret_body_store::damage::Unreadable;
 use leveret_cluster::GroupId;
-use leveret_replication::damage::Unreadable;
 
 use crate::recovery::local_damage::{CopySource, Outcome};
 use crate::recovery::peer_repair::Repair;

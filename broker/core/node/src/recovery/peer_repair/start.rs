@@ -12,8 +12,8 @@ use leveret_cluster::repair::{Salvage, is_damage};
 use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book, version};
 use leveret_config::Config;
 use leveret_host::Age;
-use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::filler;
+use leveret_replication::verify::verify_checkpoint;
 use leveret_storage::disk::HostDisk;
 
 use super::Repaired;

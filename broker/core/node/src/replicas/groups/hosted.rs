@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_body_store::BodyStore;
 use leveret_cluster::GroupId;
 use leveret_queue::SessionId;
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::{GroupSession, Leader};
-use leveret_replication::{BodyStore, FromLeader, GroupHost, Transport};
+use leveret_replication::{FromLeader, GroupHost, Transport};
 use parking_lot::Mutex;
 
 use crate::replicas::groups::GroupTransport;

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use leveret_body_store::BodyStore;
 use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, member_id, member_of, node_of};
@@ -35,7 +36,7 @@ use leveret_host::Age;
 use leveret_queue::SessionId;
 use leveret_replication::proposals::{Carrier, OnOutcome, Proposals};
 use leveret_replication::session::GroupSession;
-use leveret_replication::{BodyStore, Forwarding, GroupHost, Transport};
+use leveret_replication::{Forwarding, GroupHost, Transport};
 use leveret_topology::{Command, Outcome, Refusal, Topology};
 use litemap::LiteMap;
 use tokio::sync::oneshot;

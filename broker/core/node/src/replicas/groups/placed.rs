@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use leveret_body_store::BodyStore;
 use leveret_cluster::{BASE_GROUPS_MAX, GROUPS_END, GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
-use leveret_replication::BodyStore;
 use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
 
 use crate::replicas::groups::{GroupTransport, Groups, HostedGroup};

@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
+use leveret_body_store::SegmentPin;
 use leveret_queue::capture::QueueCapture;
-use leveret_replication::SegmentPin;
 use leveret_topology::QueueInfo;
 
 use super::BackupError;

@@ -11,10 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use leveret_body_store::SegmentPin;
 use leveret_cluster::GroupId;
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::{EntryBuilder, NewMessage, Replica};
-use leveret_replication::SegmentPin;
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_topology::{QueueId, QueueInfo, QueueType};
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_replication::ReceivedBodies;
+use leveret_body_store::sharing::ReceivedBodies;
 
 use crate::membership::drain::Drainer;
 use crate::membership::members::Membership;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use leveret_body_store::sharing::ReceivedBodies;
 use leveret_queue::SessionId;
-use leveret_replication::ReceivedBodies;
 
 use crate::Node;
 use crate::membership::drain::Drainer;

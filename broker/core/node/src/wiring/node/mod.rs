@@ -9,9 +9,9 @@ mod wiring;
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
+use leveret_body_store::BodyStore;
 use leveret_cluster::LogStore;
 use leveret_config::Config;
-use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_topology::Topology;
 use leveret_trace::Tracing;

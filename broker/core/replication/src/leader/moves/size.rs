@@ -6,11 +6,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use leveret_body_store::live::{LiveMessages, Reference, Source};
 use leveret_queue::{Message, QueueId, QueueState, Run, RunSet, Seq, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::leader::ReplicatedGroup;
-use crate::live::{LiveMessages, Reference, Source};
 
 /// The messages that are read of all queues together, and the bounds for one queue.
 const SAMPLES: usize = 512;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_body_store::{BodyStore, SegmentPin};
 use leveret_queue::capture::{CaptureReader, QueueCapture};
 use leveret_queue::entry::{EntryReader, Op, Part};
 use leveret_queue::{
@@ -20,7 +21,6 @@ use leveret_queue::{
 use super::size::OVERHEAD_BYTES;
 use super::{Bundle, Step};
 use crate::leader::ReplicatedGroup;
-use crate::{BodyStore, SegmentPin};
 
 /// The approximate size of a round. The journal keeps its segments until it is read.
 const ROUND_BYTES: u64 = 16 << 20;

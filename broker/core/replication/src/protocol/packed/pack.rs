@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use leveret_body_store::sharing::sample;
 use leveret_host::blocking::run_blocking;
 use leveret_queue::{Message, QueueId};
 use rustc_hash::FxHashMap;
 
 use super::{IN_PLACE_BYTES_MIN, INLINE, REFERENCE, REPEAT};
 use crate::protocol::codec::Writer;
-use crate::protocol::sharing::{Parts, counted, sample};
+use crate::protocol::sharing::{Parts, counted};
 use crate::protocol::{FromLeader, Item};
 
 /// A smaller message gets no token, because leaving it out saves too little.

@@ -1,9 +1,10 @@
 use bytes::Bytes;
+use leveret_body_store::sharing::ReceivedBodies;
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuilder, Message, NewMessage, QueueId};
 
 use super::*;
-use crate::protocol::{FromLeader, Item, ReceivedBodies};
+use crate::protocol::{FromLeader, Item};
 
 const PLAIN: Packing = Packing {
     queue: 1,

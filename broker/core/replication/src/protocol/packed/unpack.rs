@@ -5,13 +5,14 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use leveret_body_store::sharing::ReceivedBodies;
 use leveret_host::blocking::run_blocking;
 use leveret_queue::{Message, QueueId, Seq};
 
 use super::{IN_PLACE_BYTES_MIN, INLINE, REFERENCE, REPEAT};
 use crate::protocol::codec::{ITEM_BYTES, ItemHead, Reader};
 use crate::protocol::sharing::{counted, op_of};
-use crate::protocol::{FromLeader, Malformed, ReceivedBodies};
+use crate::protocol::{FromLeader, Malformed};
 
 /// Limit on the tokens in use. A sender keeps about 16,384, and its revocations can be overtaken.
 const TOKENS_MAX: usize = 1 << 20;

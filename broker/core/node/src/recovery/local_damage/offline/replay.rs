@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use leveret_body_store::damage::{Unseen, visit_messages};
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::{QueueId, QueueState, Seq};
-use leveret_replication::damage::{Unseen, visit_messages};
 use leveret_stats::Loss;
 use leveret_storage::disk::HostDisk;
 use leveret_storage::offline::Survey;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
+use leveret_body_store::{Block, BlockRequest};
 use leveret_queue::{Location, Message, Seq};
-use leveret_replication::{Block, BlockRequest};
 use parking_lot::Mutex;
 
 use crate::Subscription;

@@ -91,7 +91,7 @@ impl Reader {
     ///
     /// # Errors
     /// Returns an error if a thread cannot be spawned.
-    pub fn start(&self, on_idle: fn()) -> std::io::Result<()> {
+    pub(crate) fn start(&self, on_idle: fn()) -> std::io::Result<()> {
         let mut threads = self.threads.lock();
         while threads.len() < THREADS {
             let shared = Arc::clone(&self.shared);
@@ -105,7 +105,7 @@ impl Reader {
     }
 
     /// Replaces the runs that are to be read ahead for a queue.
-    pub fn read_ahead(&self, group: GroupId, queue: QueueId, runs: Vec<Run>) {
+    pub(crate) fn read_ahead(&self, group: GroupId, queue: QueueId, runs: Vec<Run>) {
         let mut work = self.shared.work.lock();
         if !self.is_started() || work.ahead.len() >= REQUESTS_MAX {
             return;
@@ -130,7 +130,7 @@ impl Reader {
     }
 
     /// Like [`Reader::spawn`], for a read that may run beside others.
-    pub fn spawn_read(&self, read: Job) {
+    pub(crate) fn spawn_read(&self, read: Job) {
         if !self.is_started() {
             return read();
         }
@@ -139,7 +139,7 @@ impl Reader {
     }
 
     /// Blocks for at most `timeout` while a request of the queue is open.
-    pub fn wait_for(&self, queue: QueueId, timeout: Duration) {
+    pub(crate) fn wait_for(&self, queue: QueueId, timeout: Duration) {
         let keys = (queue, 0, Location::START)..=(queue, Seq::MAX, Location::NONE);
         let is_open = |work: &mut Work| work.answers.range(keys.clone()).any(|(_, a)| a.is_none());
         let mut work = self.shared.work.lock();

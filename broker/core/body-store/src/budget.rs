@@ -9,18 +9,31 @@ use leveret_queue::entry::MemoryGauge;
 /// the journal holds may hold it.
 #[derive(Debug)]
 pub struct MemoryBudget {
-    pub(crate) gauge: Arc<MemoryGauge>,
+    gauge: Arc<MemoryGauge>,
     pub(crate) limit_bytes: AtomicU64,
     /// The memory of the process that `gauge` does not count, as last measured.
     pub(crate) other_bytes: AtomicU64,
-    pub(crate) watermark_bytes: AtomicU64,
-    pub(crate) is_critical: AtomicBool,
+    watermark_bytes: AtomicU64,
+    is_critical: AtomicBool,
     /// The bytes of deliveries that this node's leaders have in flight beyond the consumers' pools.
-    pub(crate) lent_credit: AtomicUsize,
+    pub lent_credit: AtomicUsize,
 }
 
 impl MemoryBudget {
+    /// Creates a budget of `limit_bytes`, without a watermark. `gauge` counts the bodies in memory.
+    pub fn new(gauge: Arc<MemoryGauge>, limit_bytes: u64) -> MemoryBudget {
+        MemoryBudget {
+            gauge,
+            limit_bytes: limit_bytes.into(),
+            other_bytes: 0.into(),
+            watermark_bytes: u64::MAX.into(),
+            is_critical: false.into(),
+            lent_credit: 0.into(),
+        }
+    }
+
     /// The memory watermark in bytes.
+    #[inline]
     pub fn watermark(&self) -> u64 {
         self.watermark_bytes.load(Ordering::Relaxed)
     }
@@ -66,6 +79,7 @@ impl MemoryBudget {
 
     /// The bytes by which all windows of one kind may together grow for distant peers: a 32nd of
     /// the watermark, and nothing while memory is critical.
+    #[inline]
     pub fn window_growth_limit(&self) -> usize {
         if self.is_critical() {
             0

@@ -6,17 +6,15 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret_cluster::raft::checkpoint::Head;
-use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE};
-use leveret_queue::checkpoint::{self, BlockAddress, Load};
-use leveret_queue::{Block, EntryError, Replica};
+use leveret_cluster::GroupId;
+use leveret_queue::checkpoint::{BlockAddress, Load};
+use leveret_queue::{Block, EntryError};
 use leveret_storage::Damage;
-use leveret_storage::checkpoint::{Checkpoint, CheckpointError};
+use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::disk::Disk;
 use leveret_storage::index_file::{IndexFile, IndexId};
 
 use super::Paged;
-use crate::leader::replica_bytes;
 
 /// Why the state of a queue group cannot be restored.
 #[derive(Debug, thiserror::Error)]
@@ -74,29 +72,17 @@ fn open(disk: &dyn Disk, dir: &Path, id: IndexId) -> Result<Vec<Arc<Block>>, Che
     Ok(blocks)
 }
 
-/// Checks the index files that `checkpoint`, a group's checkpoint in `dir`, names. The node must
-/// not be running, because each of its checkpoints may remove files. A state that cannot be decoded
-/// passes: restoring it reports the cause.
+/// Like [`decode`], but only checks the index files. A state that `read` cannot decode passes.
 ///
 /// # Errors
 /// A file cannot be read. One that is missing counts as damaged.
-pub fn verify_checkpoint(
+pub fn verify(
     disk: &dyn Disk,
     dir: &Path,
-    checkpoint: &Checkpoint,
+    group: GroupId,
+    read: impl FnOnce(Load<'_>) -> Result<(), EntryError>,
 ) -> Result<(), CheckpointError> {
-    let group = checkpoint.covers.group;
-    let decoded = decode(disk, dir, group, |load| match group {
-        METADATA_GROUP => Ok(()),
-        _ if group < MIRRORED_DURABLE => checkpoint::decode_with(&checkpoint.data, load).map(drop),
-        _ => {
-            let (_, state) =
-                Head::decode(&checkpoint.data).map_err(|_| EntryError::Malformed(0))?;
-            let replica = replica_bytes(&state).map_err(|_| EntryError::Malformed(0))?;
-            Replica::decode_with(replica, load).map(drop)
-        }
-    });
-    match decoded {
+    match decode(disk, dir, group, read) {
         Err(LoadError::File(CheckpointError::Io { path, source, .. }))
             if source.kind() == ErrorKind::NotFound =>
         {

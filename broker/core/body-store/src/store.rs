@@ -1,8 +1,7 @@
 //! Disk access for message bodies: reading them back and paging them out.
 //!
 //! A body that is not in memory is in the journal or in the *pager*, a second journal for messages
-//! that were evicted from memory without being journaled. Standalone nodes and cluster nodes both
-//! use this module.
+//! that were evicted from memory without being journaled.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -121,14 +120,7 @@ impl BodyStore {
         budget_bytes: u64,
         fatal: Fatal,
     ) -> Self {
-        let budget = Arc::new(MemoryBudget {
-            gauge: Arc::clone(&gauge),
-            limit_bytes: AtomicU64::new(budget_bytes),
-            other_bytes: AtomicU64::new(0),
-            watermark_bytes: AtomicU64::new(u64::MAX),
-            is_critical: AtomicBool::new(false),
-            lent_credit: 0.into(),
-        });
+        let budget = Arc::new(MemoryBudget::new(Arc::clone(&gauge), budget_bytes));
         let tenants = Arc::new(Tenants::new(Arc::clone(&budget)));
         BodyStore {
             reader: Reader::new(Arc::clone(&journal), Arc::clone(&pager)),
@@ -166,7 +158,7 @@ impl BodyStore {
     }
 
     /// Whether every member of the cluster can read what `feature` adds.
-    pub(crate) fn has_feature(&self, feature: DataFeature) -> bool {
+    pub fn has_feature(&self, feature: DataFeature) -> bool {
         let store = self.index.store();
         store.is_none_or(|store| feature.is_on(&store))
     }
@@ -182,11 +174,13 @@ impl BodyStore {
     }
 
     /// The queues' settings of delayed retry.
+    #[inline]
     pub fn retries(&self) -> &Retries {
         &self.retries
     }
 
     /// The queues' rules for message keys, rates and backoff.
+    #[inline]
     pub fn dispatch(&self) -> &DispatchRules {
         &self.dispatch
     }
@@ -221,12 +215,20 @@ impl BodyStore {
         }
     }
 
+    /// The reader of message bodies.
+    #[inline]
+    pub fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
     /// The files of the queues' index.
+    #[inline]
     pub fn index(&self) -> &IndexStore {
         &self.index
     }
 
     /// The pins that keep segments for backups.
+    #[inline]
     pub fn pins(&self) -> &Pins {
         &self.pins
     }
@@ -252,6 +254,7 @@ impl BodyStore {
     }
 
     /// The memory budget, for holders that must not keep the journal open.
+    #[inline]
     pub fn memory_budget(&self) -> &Arc<MemoryBudget> {
         &self.budget
     }
@@ -267,11 +270,13 @@ impl BodyStore {
     }
 
     /// The gauge of body bytes in memory.
+    #[inline]
     pub fn gauge(&self) -> &Arc<MemoryGauge> {
         &self.gauge
     }
 
     /// The node's journal.
+    #[inline]
     pub fn journal(&self) -> &Arc<Journal> {
         &self.journal
     }
@@ -295,6 +300,7 @@ impl BodyStore {
     }
 
     /// The groups that wait because a body is unreadable.
+    #[inline]
     pub fn read_failures(&self) -> &ReadFailures {
         &self.read_failures
     }
@@ -419,6 +425,7 @@ impl Store for BodyStore {
         }
     }
 
+    #[inline]
     fn retry(&self, queue: QueueId) -> Option<Retry> {
         self.retries.get(queue)
     }
@@ -508,10 +515,12 @@ impl Store for BodyStore {
         }
     }
 
+    #[inline]
     fn clock(&self) -> QueueClock {
         self.clock.load()
     }
 
+    #[inline]
     fn memory_tight(&self) -> bool {
         self.budget.is_exceeded()
     }

@@ -9,12 +9,14 @@ use leveret_queue::{LastChunk, Location, Message, QueueId, QueueState, Run, Seq}
 use leveret_storage::{Record, RecordKind};
 
 /// A message in one queue.
-pub(crate) type Reference = (QueueId, Seq);
+pub type Reference = (QueueId, Seq);
 
 /// The records in which a group's messages lie.
 #[derive(Clone, Copy)]
-pub(crate) enum Source {
+pub enum Source {
+    /// The journal, with the id of the group.
     Journal(GroupId),
+    /// The pager.
     Pager,
 }
 
@@ -58,7 +60,7 @@ impl Lookup {
 }
 
 /// The live messages of a group at one moment.
-pub(crate) struct LiveMessages<'a> {
+pub struct LiveMessages<'a> {
     source: Source,
     /// Sorted by id.
     queues: Cow<'a, [(QueueId, QueueState)]>,
@@ -67,7 +69,7 @@ pub(crate) struct LiveMessages<'a> {
 
 impl<'a> LiveMessages<'a> {
     /// `queues` must be sorted by id.
-    pub(crate) fn new(source: Source, queues: Cow<'a, [(QueueId, QueueState)]>) -> Self {
+    pub fn new(source: Source, queues: Cow<'a, [(QueueId, QueueState)]>) -> Self {
         LiveMessages {
             source,
             lookups: vec![Lookup::default(); queues.len()],
@@ -76,7 +78,7 @@ impl<'a> LiveMessages<'a> {
     }
 
     /// Calls `visit` for each live message of `record`, with its references.
-    pub(crate) fn each(&mut self, record: &Record, mut visit: impl FnMut(&[Reference], Message)) {
+    pub fn each(&mut self, record: &Record, mut visit: impl FnMut(&[Reference], Message)) {
         let location = self.source.locate(record);
         let Some(location) = location.filter(|_| !self.queues.is_empty()) else {
             return;

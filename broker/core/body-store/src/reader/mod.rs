@@ -45,7 +45,7 @@ const CACHED_WALK_BYTES: usize = 2 << 20;
 const LOAD_BYTES: usize = 8 << 10;
 
 /// Reads bodies, and owns the reader threads.
-pub(crate) struct Reader {
+pub struct Reader {
     shared: Arc<Shared>,
     threads: Mutex<Vec<JoinHandle>>,
 }
@@ -91,7 +91,7 @@ impl Wanted {
 }
 
 impl Reader {
-    pub fn new(journal: Arc<Journal>, pager: Arc<Journal>) -> Reader {
+    pub(crate) fn new(journal: Arc<Journal>, pager: Arc<Journal>) -> Reader {
         Reader {
             shared: Arc::new(Shared {
                 locators: [&journal, &pager].map(|j| Arc::new(Locators::new(Arc::clone(j)))),
@@ -134,7 +134,7 @@ impl Reader {
 
     /// Implements [`leveret_queue::Store::read`]. Before it waits for the disk, it hands the
     /// thread's other tasks to another thread.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         queue: QueueId,
         seqs: std::ops::Range<Seq>,
@@ -161,7 +161,7 @@ impl Reader {
     }
 
     /// Implements [`leveret_queue::Store::try_read`].
-    pub fn try_read(
+    pub(crate) fn try_read(
         &self,
         group: GroupId,
         queue: QueueId,
@@ -199,7 +199,7 @@ impl Reader {
     }
 
     /// Reads the first messages of a run, and returns the bytes examined. Unless it `may_block`, it
-    /// uses the page cache only. Unlike [`Reader::try_read`] it leaves no request behind.
+    /// uses the page cache only. Unlike `Reader::try_read` it leaves no request behind.
     pub fn read_run(
         &self,
         group: GroupId,
@@ -222,7 +222,7 @@ impl Reader {
 
     /// Makes results and the cache smaller while memory is tight.
     #[inline]
-    pub fn set_tight(&self, is_tight: bool) {
+    pub(crate) fn set_tight(&self, is_tight: bool) {
         if self.shared.is_tight.load(Ordering::Relaxed) != is_tight {
             let mut cache = self.shared.cache.lock();
             cache.is_tight = is_tight;

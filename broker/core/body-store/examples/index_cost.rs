@@ -1,5 +1,5 @@
 //! Measures the index of a large interleaved backlog, without the disk space for its bodies:
-//! `cargo run --release -p leveret-replication --example index_cost -- DIR [MILLIONS] [QUEUES]`.
+//! `cargo run --release -p leveret-body-store --example index_cost -- DIR [MILLIONS] [QUEUES]`.
 //!
 //! It indexes 100 million messages of 200 bytes in 1,000 queues of four groups, with a checkpoint
 //! after each million, and then loads the checkpoints as a start does. `DIR` must not exist.
@@ -9,10 +9,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use leveret_body_store::index;
+use leveret_body_store::index::IndexStore;
 use leveret_cluster::{GroupId, LogStore, LogStoreConfig};
 use leveret_queue::checkpoint::{decode_with, encode_with};
 use leveret_queue::{Location, QueueId, QueueState, RunSet};
-use leveret_replication::index::{self, IndexStore};
 use leveret_storage::disk::HostDisk;
 use leveret_storage::{Record, ReplayError};
 

@@ -34,7 +34,7 @@ pub fn visit_messages(record: &Record, visit: &mut dyn FnMut(QueueId, Seq, bool)
 }
 
 /// [`visit_messages`] for the payload of a queue group's record.
-pub(crate) fn visit_payload(payload: &Bytes, visit: &mut dyn FnMut(QueueId, Seq, bool)) {
+pub fn visit_payload(payload: &Bytes, visit: &mut dyn FnMut(QueueId, Seq, bool)) {
     for entry in batch::entries(payload).unwrap_or_default() {
         let Ok(reader) = EntryReader::new(&entry) else {
             continue;
@@ -166,7 +166,7 @@ impl ReadFailures {
 
     /// When to retry a `basic.get` that has met an unreadable message. Returns `None` if no repair
     /// has come in time; the client is then told that the queue is empty.
-    pub(crate) fn retry_get(&self, now_ms: u64) -> Option<u64> {
+    pub fn retry_get(&self, now_ms: u64) -> Option<u64> {
         const RETRY_MS: u64 = 50;
         const TIMEOUT_MS: u64 = 10_000;
         let (since, order) = (&self.waiting_since_ms, Ordering::Relaxed);
@@ -174,7 +174,7 @@ impl ReadFailures {
         (now_ms < since_ms.unwrap_or(now_ms) + TIMEOUT_MS).then_some(now_ms + RETRY_MS)
     }
 
-    /// Restarts the timeout of `ReadFailures::retry_get`, because messages were repaired.
+    /// Restarts the timeout of [`ReadFailures::retry_get`], because messages were repaired.
     pub fn note_progress(&self) {
         self.waiting_since_ms.store(0, Ordering::Relaxed);
     }

@@ -101,7 +101,7 @@ impl Piece {
         if is_staged && self.staged.last() != Some(&stored.location) {
             self.staged.push(stored.location);
         }
-        crate::protocol::share_read(&mut stored.message);
+        crate::sharing::share_read(&mut stored.message);
         self.messages.push(stored);
     }
 
@@ -180,7 +180,7 @@ impl Piece {
             piece.buffer_bytes = piece.buffer_bytes.max(read_bytes)
         }
         for stored in &mut piece.messages {
-            crate::protocol::share_read(&mut stored.message);
+            crate::sharing::share_read(&mut stored.message);
         }
         Ok(piece)
     }

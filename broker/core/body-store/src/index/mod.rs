@@ -29,7 +29,7 @@ use leveret_storage::index_file::{IndexFile, IndexId};
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
 
-pub use self::load::{LoadError, decode, verify_checkpoint};
+pub use self::load::{LoadError, decode, verify};
 use self::save::{Rebuilt, Saver};
 
 /// An index file as the blocks that are paged out to it see it.
@@ -181,7 +181,10 @@ impl IndexStore {
     }
 
     /// Like [`decode`], with this node's index files.
-    pub(crate) fn decode<T>(
+    ///
+    /// # Errors
+    /// See [`LoadError`].
+    pub fn decode<T>(
         &self,
         group: GroupId,
         read: impl FnOnce(Load<'_>) -> Result<T, EntryError>,

@@ -9,7 +9,6 @@ use leveret_topology::{Name, Outcome, QueueInfo, Topology};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
-use crate::slices::TimedMutex;
 use crate::{BodyStore, MemoryBudget};
 
 /// The virtual hosts that have queues. No other lock is taken while its lock is held.
@@ -59,7 +58,7 @@ impl Tenants {
     }
 
     /// The tenants that share the budgets of a store.
-    pub fn of(store: &BodyStore) -> &Tenants {
+    pub fn of(store: &BodyStore) -> &Arc<Tenants> {
         &store.tenants
     }
 
@@ -95,14 +94,5 @@ impl Tenants {
         if let Some(vhost) = &outcome.vhost_deleted {
             tables.by_vhost.remove(vhost);
         }
-    }
-}
-
-impl BodyStore {
-    /// Creates a group's lock whose warnings name the queues of this store.
-    pub fn group_lock<T>(&self, group: leveret_cluster::GroupId, value: T) -> TimedMutex<T> {
-        let mut lock = TimedMutex::new(group, value);
-        lock.tenants = Some(Arc::clone(&self.tenants));
-        lock
     }
 }

@@ -205,5 +205,10 @@ fn damaged_or_missing_file_is_replaced_by_the_next_checkpoint() {
         assert_eq!(group.stored().expect("valid"), expected);
     }
     let found = checkpoint::read(&group.disk, dir, "group-1").expect("whole");
-    assert!(verify_checkpoint(&group.disk, dir, &found.expect("written")).is_ok());
+    let state = found.expect("written").data;
+    assert!(
+        verify(&group.disk, dir, GROUP, |load| decode_with(&state, load)
+            .map(drop))
+        .is_ok()
+    );
 }
