@@ -26,7 +26,7 @@ const MODULES: [(&str, &[&str]); 8] = [
         &[
             leveret_net::CHANNEL_LOG_TARGET,
             "leveret_node::session::channel",
-            "leveret_node::session::consumer_checks",
+            "leveret_node::session::consume::checks",
         ],
     ),
     (

@@ -103,10 +103,10 @@ pub use queues::x_death::Dying;
 pub use recovery::local_damage;
 pub use replicas::group_majorities::risk::name_queues;
 pub use replicas::rpc::{AdminRequest, NodeQuery};
-pub use session::in_flight::InFlightBudget;
-pub use session::originals::fit_properties;
-pub use session::renewal::RenewalError;
-pub use session::stream_access::MetadataView;
+pub use session::consume::originals::fit_properties;
+pub use session::flow::in_flight::InFlightBudget;
+pub use session::login::renewal::RenewalError;
+pub use session::streams::metadata::MetadataView;
 pub use startup::config_check::{DefinitionsTrial, check_config};
 pub use startup::listed::open_listed;
 pub use startup::markers::{apply_join_file, may_be_member};
@@ -124,16 +124,16 @@ pub use wiring::{cluster_node, trace};
 
 pub(crate) use base::{DISK_FULL, default_name};
 pub(crate) use clients::traffic::channel::Route;
-pub(crate) use session::publisher::Publisher;
+pub(crate) use session::publish::Publisher;
 pub(crate) use tools::backup::Backup;
 
 /// Publishers, readers, consumer groups and stored offsets of streams.
 pub mod streams {
     pub use crate::queues::streams::{StreamAdmin, StreamError};
-    pub use crate::session::channel::streams::OffsetSpec;
-    pub use crate::session::channel::streams::member::GroupMember;
-    pub use crate::session::channel::streams::publisher::StreamPublisher;
-    pub use crate::session::channel::streams::reader::{StreamMessage, StreamReader};
-    pub use crate::session::channel::streams::suspended::SuspendedRequest;
-    pub use crate::session::stream_addresses::{StreamAddress, StreamLocator, StreamNodes};
+    pub use crate::session::streams::OffsetSpec;
+    pub use crate::session::streams::addresses::{StreamAddress, StreamLocator, StreamNodes};
+    pub use crate::session::streams::member::GroupMember;
+    pub use crate::session::streams::publisher::StreamPublisher;
+    pub use crate::session::streams::reader::{StreamMessage, StreamReader};
+    pub use crate::session::streams::suspended::SuspendedRequest;
 }

@@ -9,7 +9,8 @@ use leveret_amqp_codec::ReplyCode;
 use leveret_host::blocking::run_blocking;
 use leveret_topology::OwnerId;
 
-use super::{ClientSession, Fault, SessionChannel, events};
+use super::diagnostics::events;
+use super::{ClientSession, Fault, SessionChannel};
 use crate::clients::outbox::ChannelReport;
 use crate::clients::pending_reply::Question;
 

@@ -14,66 +14,23 @@
 //!
 //! This folder may use `metadata` and the later rows of the table in `lib.rs`.
 
-pub(crate) mod access;
-mod ask;
-mod audit;
-mod batch;
-mod bulk;
-mod bulk_window;
-mod calls;
-pub(crate) mod channel;
+mod channel;
 mod channels;
-mod connection;
-mod consumer_checks;
-mod declare;
-mod deliveries;
+pub(crate) mod consume;
+mod diagnostics;
 pub mod driver;
-mod durability;
 mod encoder;
-mod endings;
-mod events;
-mod external;
+mod fair_share;
 mod fault;
-mod full_queues;
-mod history;
-mod holds;
-pub(crate) mod in_flight;
-mod keeper;
-mod kept_sessions;
-mod login;
-mod lookup;
-mod moved;
-pub(crate) mod originals;
-mod output;
-mod own_bindings;
-pub(crate) mod own_entries;
-mod owned_body;
+pub(crate) mod flow;
+pub(crate) mod login;
 mod parts;
-mod pauses;
-pub(crate) mod peers;
-pub(crate) mod principal;
-pub(crate) mod publisher;
-mod recheck;
-mod refusals;
-mod relaxed;
-pub(crate) mod renewal;
-mod replies;
-mod returns;
-mod routes;
-pub(crate) mod routing;
-mod sasl;
-mod sending_links;
-mod shares;
-mod spread;
-mod stored;
-pub(crate) mod stream_access;
-pub(crate) mod stream_addresses;
-mod stream_availability;
-mod stream_listing;
-mod subscriptions;
-mod wills;
-mod withheld;
-mod write_progress;
+mod peers;
+pub(crate) mod publish;
+mod request;
+mod stored_sessions;
+pub(crate) mod streams;
+mod topology;
 
 use std::borrow::BorrowMut;
 use std::sync::Arc;
@@ -85,9 +42,27 @@ use leveret_storage::Location;
 use leveret_topology::{Name, OwnerId};
 use leveret_trace::Tap;
 
+use self::consume::checks::ConsumerChecks;
+use self::consume::withheld::Withheld;
+use self::diagnostics::calls::CallTap;
+use self::diagnostics::endings::Endings;
+use self::diagnostics::snapshot::Waits;
+use self::fair_share::Usage;
+use self::flow::bulk_window::BulkPublisher;
+use self::flow::fairness::PublishMeter;
+use self::flow::pacing::Pacing;
+use self::login::external::External;
+use self::login::handshake::Opening;
+use self::login::own_bindings::OwnBindings;
+use self::login::recheck::Recheck;
+use self::publish::large_fanout::Spread;
+use self::publish::moved::Moved;
+use self::publish::owned_body::OwnedBody;
+use self::publish::returns::Returns;
+use self::publish::{Confirms, ReadBatch};
+use self::stored_sessions::claim::Claimed;
 use crate::clients::outbox::{Event, Outbox};
 use crate::clients::pending_reply::Asked;
-use crate::session::publisher::{Confirms, Pacing, ReadBatch};
 use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
 pub use crate::base::random::name as random_name;
@@ -97,21 +72,21 @@ pub use channel::{
     MessageFilter, Modified, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe, TransactionSize,
 };
 pub use channels::{Channels, generations};
-pub use connection::{Heartbeats, Lifecycle, ProtocolConnection, Reading};
-pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
+pub use diagnostics::refusals::{RefusalRun, RefusedClient, RefusedStep};
+pub use diagnostics::snapshot::Holds;
+pub use driver::connection::{Heartbeats, Lifecycle, ProtocolConnection, Reading};
+pub use driver::output::Output;
+pub use driver::write_progress::WriteProgress;
 pub use encoder::{Content, Encoder, Outgoing, Recipient};
 pub use fault::{Fault, FaultCause};
-pub use holds::Holds;
 pub use leveret_net::{Ending, Refused};
-pub use login::{Credentials, Negotiated, OpenError, Peer};
-pub use output::Output;
+pub use login::handshake::{Credentials, Negotiated, OpenError, Peer};
+pub use login::principal::Principal;
 pub use parts::Sessions;
-pub use principal::Principal;
-pub use refusals::{RefusalRun, RefusedClient, RefusedStep};
-pub(crate) use routes::RouteCache;
-pub use stored::Claim;
-pub use subscriptions::SubscriptionChanges;
-pub use write_progress::WriteProgress;
+pub(crate) use publish::route_cache::RouteCache;
+pub use stored_sessions::claim::Claim;
+pub use stored_sessions::subscriptions::SubscriptionChanges;
+pub use topology::declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
 
 /// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
 /// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.
@@ -150,7 +125,7 @@ pub struct ClientSession {
     /// The connection published faster than consumers receive, and should be throttled.
     is_congested: bool,
     pacing: Pacing,
-    returns: returns::Returns,
+    returns: Returns,
     /// A return waits for the confirms of its channel's earlier publishes.
     orders_returns: bool,
     /// Present after [`ClientSession::confirm_by_group`]: the size of each part in `batch.sessions`.
@@ -162,10 +137,10 @@ pub struct ClientSession {
     /// with a single destination are not counted. A request counts as `REQUEST_FAN_OUT`, and the
     /// steps of routing and filters count too.
     fan_out: usize,
-    bulk: Option<Box<bulk_window::BulkPublisher>>,
+    bulk: Option<Box<BulkPublisher>>,
     /// The queue of the latest consume or get.
     last_read_queue: Option<u64>,
-    publish_meter: bulk::PublishMeter,
+    publish_meter: PublishMeter,
     /// The node's uptime at the current poll, in seconds.
     uptime_s: u32,
     /// Counter increments, added to the node's counters at the end of the poll.
@@ -183,18 +158,18 @@ pub struct ClientSession {
     /// The tracing state, if the firehose or a message watch applies to this connection.
     tap: Option<Box<Tap>>,
     /// The large message that is being submitted in steps.
-    spread: Option<Box<spread::Spread>>,
+    spread: Option<Box<Spread>>,
     /// The histories for which the batch may have messages.
     history_passes: crate::queues::history_gates::Passes,
-    owned_body: owned_body::OwnedBody,
+    owned_body: OwnedBody,
     /// The stored session that the client has asked for.
-    claimed: Option<Box<stored::Claimed>>,
+    claimed: Option<Box<Claimed>>,
     /// The login state, if the node has external authentication backends.
-    external: Option<Box<external::External>>,
-    recheck: recheck::Recheck,
-    own_bindings: own_bindings::OwnBindings,
+    external: Option<Box<External>>,
+    recheck: Recheck,
+    own_bindings: OwnBindings,
     /// The memory that the virtual host's connections hold, once the session is open.
-    usage: Option<Arc<shares::Usage>>,
+    usage: Option<Arc<Usage>>,
     /// The current read published a request or a reply.
     has_rpc: bool,
     /// The client is a shovel, a federation link or a migration.
@@ -212,14 +187,14 @@ pub struct ClientSession {
     /// The node's tracing epoch when `tap` was built.
     tap_epoch: u64,
     /// Set while the view of calls is on for the connection's virtual host.
-    calls: Option<Box<calls::CallTap>>,
+    calls: Option<Box<CallTap>>,
     /// The epoch of the node's views when `calls` was built.
     calls_epoch: u64,
     /// Events taken from the outbox but not yet handled.
     events: Vec<Event>,
     /// The generation of the channel that was opened last.
     generation: u32,
-    opening: Option<Box<login::Opening>>,
+    opening: Option<Box<Opening>>,
     /// The connection's entry in the registry, while the session is open.
     info: Option<Arc<ConnectionInfo>>,
     /// The counters of a protocol other than AMQP 0-9-1.
@@ -234,18 +209,18 @@ pub struct ClientSession {
     discarding: Option<Box<leveret_audit::Pending>>,
     /// The journal record for which a wakeup was last registered.
     wakeup_at: Location,
-    checks: consumer_checks::ConsumerChecks,
+    checks: ConsumerChecks,
     /// A pause of the deliveries for lack of memory has been logged.
     is_pause_logged: bool,
     /// All publishes of the latest batch were nacked.
     is_nacked: bool,
-    endings: endings::Endings,
-    waits: holds::Waits,
+    endings: Endings,
+    waits: Waits,
     /// The batch has acks for deliveries that a stream filter excluded, or that have waited for
     /// their lease.
     has_filtered: bool,
-    withheld: withheld::Withheld,
-    moved: moved::Moved,
+    withheld: Withheld,
+    moved: Moved,
 }
 
 impl ClientSession {
@@ -261,11 +236,8 @@ impl ClientSession {
         let budget = Arc::clone(parts.base.bodies().memory_budget());
         let outbox = Arc::new(Outbox::within_budget(budget));
         ClientSession {
-            external: parts
-                .rules
-                .auth()
-                .map(|auth| external::External::new(auth, &peer)),
-            opening: Some(Box::new(login::Opening {
+            external: parts.rules.auth().map(|auth| External::new(auth, &peer)),
+            opening: Some(Box::new(Opening {
                 peer,
                 protocol: leveret_stats::ProtocolName(protocol),
                 login: None,
@@ -292,7 +264,7 @@ impl ClientSession {
             parts: Arc::clone(parts),
             spread: None,
             history_passes: Default::default(),
-            owned_body: owned_body::OwnedBody::None,
+            owned_body: OwnedBody::None,
             claimed: None,
             external: None,
             recheck: Default::default(),
@@ -309,7 +281,7 @@ impl ClientSession {
             now_ms,
             is_congested: false,
             pacing: Pacing::default(),
-            returns: returns::Returns::default(),
+            returns: Returns::default(),
             orders_returns: false,
             part_bytes: None,
             driver: driver::DriverState::new(),
@@ -454,7 +426,11 @@ impl ClientSession {
     /// outbox wakes the task when the turn comes earlier. Zero for any other congestion.
     pub fn congestion_pause(&self) -> std::time::Duration {
         let waits = self.bulk.as_ref().is_some_and(|it| it.is_waiting());
-        std::time::Duration::from_millis(if waits { bulk_window::STALL_MS } else { 0 })
+        std::time::Duration::from_millis(if waits {
+            flow::bulk_window::STALL_MS
+        } else {
+            0
+        })
     }
 
     /// Wakes the protocol's task for deliveries, events, commits and answers.

@@ -10,7 +10,7 @@ use super::peers::Peers;
 use crate::base::resources::incoming::IncomingBodies;
 use crate::queues::search::Finder;
 use crate::replicas::mode::Mode;
-use crate::session::bulk::Bulk;
+use crate::session::flow::fairness::Bulk;
 use crate::{Base, InFlightBudget, MetadataLog, Queues, ReplyRoutes, Rules};
 
 /// All that a protocol needs of a node to create a [`ClientSession`](super::ClientSession).
@@ -25,18 +25,18 @@ pub struct Sessions {
     /// The blocked publishes that ended with their connections.
     pub(super) dropped_publishes: AtomicU64,
     pub(super) finder: Arc<Finder>,
-    pub(crate) history: Arc<super::history::History>,
+    pub(crate) history: Arc<super::topology::history::History>,
     pub(crate) peers: Peers,
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     pub(crate) in_flight_budget: InFlightBudget,
     pub(crate) bulk: Bulk,
-    pub(crate) stream_addresses: super::stream_addresses::StreamAddresses,
+    pub(crate) stream_addresses: super::streams::addresses::StreamAddresses,
     pub(crate) next_id: AtomicU64,
-    pub(super) refusals: super::refusals::Refusals,
-    pub(super) surveys: super::holds::Surveys,
-    pub(super) pauses: super::pauses::Pauses,
-    pub(super) releases: super::wills::Releases,
-    pub(super) usages: super::shares::Usages,
+    pub(super) refusals: super::diagnostics::refusals::Refusals,
+    pub(super) surveys: super::diagnostics::snapshot::Surveys,
+    pub(super) pauses: super::stored_sessions::pauses::Pauses,
+    pub(super) releases: super::stored_sessions::wills::Releases,
+    pub(super) usages: super::fair_share::Usages,
     protocols: Arc<Protocols>,
 }
 
@@ -64,7 +64,9 @@ impl Sessions {
             read_ahead_bytes: Arc::default(),
             dropped_publishes: AtomicU64::new(0),
             finder: Arc::new(Finder::new(base, queues)),
-            history: Arc::new(super::history::History::new(base, mode, queues, metadata)),
+            history: Arc::new(super::topology::history::History::new(
+                base, mode, queues, metadata,
+            )),
             peers: Peers::new(base, mode),
             reply_routes: Arc::clone(&queues.reply_routes),
             bulk: Bulk::new(crate::base::scaling::worker_threads(&base.config)),

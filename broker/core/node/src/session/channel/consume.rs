@@ -13,13 +13,13 @@ use rustc_hash::FxHashMap;
 use super::cancelling::Cancelling;
 use super::credit::Credit;
 use super::deadlines::{Holder, own_timeout_ms};
-use super::streams::{Inbox, check_stream};
 use super::{SessionChannel, automatic_acks, stream};
 use crate::clients::outbox::ConsumerCheck;
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::streams::attach_member;
 use crate::queues::subscription::{self, Subscription};
-use crate::session::routing::queue_to_consume;
+use crate::session::publish::routing::queue_to_consume;
+use crate::session::streams::{Inbox, check_stream};
 use crate::session::{ClientSession, Encoder, Fault};
 
 /// Listings show only the priority of a consumer with larger arguments.
@@ -63,7 +63,7 @@ impl Consumer {
     }
 
     pub(super) fn emit_deleted(&self, client: &ClientSession, channel: u16) {
-        crate::session::events::consumer_deleted(
+        crate::session::diagnostics::events::consumer_deleted(
             client,
             channel,
             &self.tag,
@@ -98,13 +98,13 @@ impl Consumers {
     }
 
     /// Keeps [`Self::next_index`] from returning `index` again, until [`Self::unreserve`].
-    pub(super) fn reserve(&mut self, index: u32) {
+    pub(in crate::session) fn reserve(&mut self, index: u32) {
         if !self.free.remove(&index) {
             self.entries.push(None);
         }
     }
 
-    pub(super) fn unreserve(&mut self, index: u32) {
+    pub(in crate::session) fn unreserve(&mut self, index: u32) {
         self.free.insert(index);
     }
 
@@ -123,7 +123,7 @@ impl Consumers {
         self.entries.get(index as usize)?.as_ref()
     }
 
-    pub(super) fn by_tag(&self, tag: &[u8]) -> Option<u32> {
+    pub(in crate::session) fn by_tag(&self, tag: &[u8]) -> Option<u32> {
         self.by_tag.get(tag).copied()
     }
 
@@ -178,7 +178,7 @@ impl Consumers {
             .collect()
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(in crate::session) fn count(&self) -> usize {
         self.by_tag.len()
     }
 
@@ -241,7 +241,7 @@ impl SessionChannel {
 
     /// Starts a consumer. Link `credit` replaces the channel's shared window, and `inbox` replaces
     /// the connection's outbox.
-    pub(super) fn attach(
+    pub(in crate::session) fn attach(
         &mut self,
         client: &mut ClientSession,
         request: &Subscribe<'_>,
@@ -316,7 +316,7 @@ impl SessionChannel {
                 queue.resource()
             ))));
         };
-        crate::session::events::consumer_created(
+        crate::session::diagnostics::events::consumer_created(
             client,
             self.number,
             &tag,

@@ -13,7 +13,7 @@ use rustc_hash::FxHashMap;
 
 use super::settle::{Settlement, add_to_batch, unknown_tag};
 use super::{DELIVERY_BYTES, SessionChannel};
-use crate::session::consumer_checks::HolderNames;
+use crate::session::consume::checks::HolderNames;
 use crate::session::{ClientSession, Ending, Fault};
 
 /// Added to each deadline. A delivery has only the whole second in which its poll began.

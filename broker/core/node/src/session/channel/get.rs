@@ -13,7 +13,7 @@ use super::{Getter, SessionChannel, automatic_acks, stream};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::amended::with_counts;
 use crate::queues::subscription;
-use crate::session::routing::queue_to_consume;
+use crate::session::publish::routing::queue_to_consume;
 use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
 
 /// Number of getters at which a channel starts to drop those of deleted queues.

@@ -16,8 +16,7 @@ mod reply_to;
 mod report;
 mod settle;
 pub(super) mod stream;
-pub(crate) mod streams;
-mod tap;
+pub(super) mod tap;
 mod tx;
 
 use std::collections::BTreeSet;
@@ -29,6 +28,7 @@ use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
 use crate::clients::traffic::channel::Flow;
+use crate::session::streams::Inbox;
 use crate::session::{ClientSession, Fault};
 use consume::Consumers;
 use settle::Unacked;
@@ -57,14 +57,14 @@ struct Getter {
 /// transaction state.
 #[derive(Debug)]
 pub struct SessionChannel {
-    number: u16,
+    pub(super) number: u16,
     generation: u32,
     /// The channel gets no more deliveries or confirms.
     closing: bool,
     /// The tag of the last publish; `None` unless the channel is in confirm mode.
     confirm: Option<u64>,
     tx: Option<Box<tx::Tx>>,
-    consumers: Consumers,
+    pub(super) consumers: Consumers,
     tags: Tags<Unacked>,
     deadlines: deadlines::Deadlines,
     late: late::LateConsumers,
@@ -78,18 +78,18 @@ pub struct SessionChannel {
     limiter: Option<Arc<Limiter>>,
     reply_to: Vec<reply_to::ReplyTo>,
     /// The reserved index and the queue of a basic.consume that waits for an answer.
-    attaching: Option<(u32, Arc<QueueInfo>)>,
+    pub(super) attaching: Option<(u32, Arc<QueueInfo>)>,
     /// The link credit of the consumer in `attaching`.
     attaching_credit: Option<Box<credit::Credit>>,
     /// Its inbox, if it is a consumer of the stream protocol.
-    attaching_inbox: Option<Arc<streams::Inbox>>,
+    pub(super) attaching_inbox: Option<Arc<Inbox>>,
     /// The queue of a basic.get that waits for an answer.
     fetching: Option<Arc<QueueInfo>>,
     /// The queue of the last peek, and the sequence number at which the next one starts.
     peeked: (QueueId, u64),
     /// Routing keys may exceed 255 bytes.
     takes_long_keys: bool,
-    flow: Flow,
+    pub(super) flow: Flow,
 }
 
 impl SessionChannel {
@@ -133,7 +133,7 @@ impl SessionChannel {
     /// Schedules the channel's statistics for the end of the poll, if this is their `first` change
     /// in it.
     #[inline]
-    fn schedule_stats(&self, client: &mut ClientSession, first: bool) {
+    pub(super) fn schedule_stats(&self, client: &mut ClientSession, first: bool) {
         if first {
             client.changed_channels.push(self.number);
         }

@@ -12,8 +12,10 @@ use leveret_topology::{Budget, QueueInfo};
 use super::{SessionChannel, intercept, reply_to};
 use crate::clients::reply_routes;
 use crate::queues::routing_keys::hide_bcc;
-use crate::session::routing::Validity;
-use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault, history, originals};
+use crate::session::consume::originals;
+use crate::session::publish::routing::Validity;
+use crate::session::topology::history;
+use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault};
 use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken};
 
 /// A complete message, borrowed from the receive buffer.
@@ -35,7 +37,7 @@ pub struct Publish<'a> {
 
 /// How one message is published.
 #[derive(Clone, Copy)]
-pub(super) struct Mode {
+pub(in crate::session) struct Mode {
     /// The message gets a number and a confirm. Only a channel in confirm mode sets this.
     pub is_confirmed: bool,
     /// The message is returned if it reaches no queue.
@@ -163,7 +165,7 @@ impl SessionChannel {
     }
 
     #[inline]
-    pub(super) fn mode(&self, is_mandatory: bool) -> Mode {
+    pub(in crate::session) fn mode(&self, is_mandatory: bool) -> Mode {
         Mode {
             is_confirmed: self.confirm.is_some(),
             is_mandatory,
@@ -467,7 +469,7 @@ impl SessionChannel {
 
     /// Like [`SessionChannel::count_publish`], for a message that no transaction holds back.
     #[inline]
-    pub(super) fn count_publish_now(
+    pub(in crate::session) fn count_publish_now(
         &mut self,
         client: &mut ClientSession,
         exchange: &[u8],
@@ -486,7 +488,7 @@ impl SessionChannel {
 
     /// Numbers a publish that gets a confirm, and returns its channel and tag.
     #[inline]
-    pub(super) fn next_mark(
+    pub(in crate::session) fn next_mark(
         &mut self,
         client: &mut ClientSession,
         mode: Mode,
@@ -550,7 +552,7 @@ impl SessionChannel {
     ) -> Result<(), Fault> {
         mode.is_mandatory = false;
         // The message may be enqueued twice.
-        client.owned_body = crate::session::owned_body::OwnedBody::None;
+        client.owned_body = crate::session::publish::owned_body::OwnedBody::None;
         let waiting = delayed.message(message, client.base.now_ms());
         self.enqueue_routed(client, &delayed.queues, checks.clone(), &waiting, mode, out)?;
         if delayed.others.is_empty() {
@@ -649,7 +651,7 @@ impl ClientSession {
         let mut budget = Budget::default();
         let routed = self.authorized(|client| {
             let route = || {
-                crate::session::routing::route(
+                crate::session::publish::routing::route(
                     client,
                     publish.exchange,
                     publish.routing_key,

@@ -20,7 +20,7 @@ use crate::session::ClientSession;
 
 /// A message sent to a client by basic.deliver or basic.get-ok.
 #[derive(Debug)]
-pub(super) struct SentMessage<'a> {
+pub(in crate::session) struct SentMessage<'a> {
     pub queue: &'a QueueInfo,
     /// The consumer tag; `None` for basic.get.
     pub tag: Option<&'a [u8]>,
@@ -97,7 +97,7 @@ impl SessionChannel {
     /// Traces a publish that was routed to `queues`. `more_keys` are the keys from the CC and BCC
     /// headers.
     #[cold]
-    pub(super) fn tap_publish(
+    pub(in crate::session) fn tap_publish(
         &self,
         client: &mut ClientSession,
         queues: &[Arc<QueueInfo>],
@@ -178,7 +178,11 @@ fn default_route<'a>(
 
 /// Traces a message that was sent to a client.
 #[cold]
-pub(super) fn delivered(client: &mut ClientSession, channel: u16, sent: &SentMessage<'_>) {
+pub(in crate::session) fn delivered(
+    client: &mut ClientSession,
+    channel: u16,
+    sent: &SentMessage<'_>,
+) {
     let Some(tap) = &client.tap else { return };
     let is_source = |name: &str| sent.queue.name.as_str() == name;
     if tap.wants(client.now_ms, sent.properties, is_source) {

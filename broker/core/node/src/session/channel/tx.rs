@@ -18,7 +18,7 @@ use super::settle::{Settlement, Unacked, count_ack, unknown_tag};
 use super::{SessionChannel, tap};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::transaction::MessageAt;
-use crate::session::access::UsedKeys;
+use crate::session::login::permissions::UsedKeys;
 use crate::session::{ClientSession, Encoder, Fault, Held};
 use crate::{Committed, DuplicateChecks, Route, Transaction};
 

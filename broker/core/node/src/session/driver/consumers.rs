@@ -2,11 +2,11 @@
 
 use leveret_topology::TimeoutAction;
 
-use super::backpressure::{is_blocked, is_suspended};
 use super::{ClientProtocol, Notice, Reaction, fail_channels};
 use crate::clients::outbox::ConsumerCheck;
 use crate::session::channel::deadlines::Late;
 use crate::session::channels::{each, find_mut};
+use crate::session::flow::backpressure::{is_blocked, is_suspended};
 use crate::session::{Encoder, Ending, Fault, SessionChannel, generations};
 
 #[cold]

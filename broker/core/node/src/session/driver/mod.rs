@@ -9,12 +9,11 @@
 //! | `poll` | confirms; `resume`; the check of consumers; revoked permissions; deliveries; `after_deliveries`; `max-bytes`; events; journal wakeup |
 //! | `tick` | a close without a quorum; the timer for the check of consumers; empty buffers |
 
-mod backpressure;
+pub(super) mod connection;
 mod consumers;
-mod hang_up;
+pub(super) mod output;
 mod protocol;
-mod read_ahead;
-mod vhost_block;
+pub(super) mod write_progress;
 
 use std::io::IoSlice;
 
@@ -22,37 +21,38 @@ use leveret_amqp_codec::ReplyCode;
 use leveret_queue::memory::{Area, Charge};
 use leveret_stats::Flow;
 
-use self::backpressure::{AwaitedBody, is_blocked, is_suspended, stops_frames};
-use self::read_ahead::{ReadAhead, Search};
 use super::channels::{each, find_mut};
+use super::flow::backpressure::{AwaitedBody, is_blocked, is_suspended, stops_frames};
+use super::flow::read_ahead::{ReadAhead, Search};
+use super::flow::{backpressure, hang_up, read_ahead, vhost_block};
 use super::{
     ClientSession, Fault, Heartbeats, Lifecycle, ProtocolConnection, Reading, SessionChannel,
 };
 use crate::clients::outbox::Event;
 
-pub use backpressure::RESERVED_BYTES_MIN;
+pub use super::flow::backpressure::RESERVED_BYTES_MIN;
 pub use protocol::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Skimmed, Status};
 
 /// The driver's state of one connection. The session stores it.
 #[derive(Debug)]
 pub(super) struct DriverState {
     /// The reason for the current resource alarm.
-    alarm: Option<String>,
+    pub(super) alarm: Option<String>,
     /// Present while the virtual host is above `max-bytes`.
-    vhost_block: Option<Box<vhost_block::BlockState>>,
+    pub(super) vhost_block: Option<Box<vhost_block::BlockState>>,
     /// The version of the node's blocks at which `vhost_block` was looked up.
-    vhost_blocks_version: u64,
+    pub(super) vhost_blocks_version: u64,
     /// The size of the largest body that the connection has taken from a queue.
-    largest_delivery: usize,
+    pub(super) largest_delivery: usize,
     /// The next frame is a publish that the alarm blocks.
-    is_blocked: bool,
+    pub(super) is_blocked: bool,
     /// The alarm has changed, so the blocked publish is judged again.
-    retries_blocked: bool,
+    pub(super) retries_blocked: bool,
     /// Present once the connection was blocked while it held deliveries.
-    read_ahead: Option<Box<ReadAhead>>,
+    pub(super) read_ahead: Option<Box<ReadAhead>>,
     /// See [`ClientSession::has_hung_up`].
-    has_hung_up: bool,
-    body: Option<AwaitedBody>,
+    pub(super) has_hung_up: bool,
+    pub(super) body: Option<AwaitedBody>,
     /// The last input left a complete frame.
     is_input_deferred: bool,
     /// The last input published a request or a reply, and added a confirm to the output.
@@ -60,7 +60,7 @@ pub(super) struct DriverState {
     /// The last poll left the deliveries in the outbox, if there were any.
     has_skipped_outbox: bool,
     /// It did so although the output was empty, so the deliveries may wait for acks.
-    awaits_acks: bool,
+    pub(super) awaits_acks: bool,
     /// The consumers must be checked as soon as no frame is unfinished.
     is_consumer_check_due: bool,
     /// Counts the connection's buffers in the memory breakdown.

@@ -13,7 +13,7 @@ use leveret_topology::{EVENT_EXCHANGE, LOG_EXCHANGE};
 use super::EventExchange;
 use crate::base::event_backlog::{Event, Events, Source};
 use crate::queues::OwnMessage;
-use crate::session::own_entries::{OwnEntries, Submitted};
+use crate::session::publish::own_entries::{OwnEntries, Submitted};
 use crate::{Attributes, Base, enqueue_route};
 
 /// Limit on the work between two yields: each event and each of its queues counts as one.

@@ -22,7 +22,7 @@ use crate::queues::delayed::without_mandatory_mark;
 use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
 use crate::queues::search::{Content, Death, State, unavailable};
-use crate::session::publisher::ENTRY_BYTES_MAX;
+use crate::session::publish::ENTRY_BYTES_MAX;
 use crate::{Attributes, Base, Delayed, DuplicateChecks, EntrySink, Submission, enqueue_route};
 
 /// The time for which a batch waits for its commit, and for the end of an alarm.

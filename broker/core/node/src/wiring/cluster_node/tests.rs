@@ -24,7 +24,7 @@ use crate::replicas::failure_detector::RELAYED;
 use crate::replicas::ids::LinkId;
 use crate::replicas::rpc::kind;
 use crate::session::ClientSession;
-use crate::session::principal::Principal;
+use crate::session::login::principal::Principal;
 use crate::wiring::cluster_node::fixture::{config, name};
 use crate::wiring::cluster_node::frames::dispatch;
 use crate::wiring::cluster_node::{ClusterNode, SessionService};

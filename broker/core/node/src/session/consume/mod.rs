@@ -1,0 +1,224 @@
+//! Takes deliveries and events from a session's outbox, and passes them to its channels.
+
+pub(super) mod checks;
+pub(crate) mod originals;
+pub(super) mod withheld;
+
+use std::borrow::BorrowMut;
+
+use leveret_queue::{DELIVERIES_KEPT, Delivery};
+
+use super::channels::{each, find_mut};
+use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
+use crate::clients::outbox::{Event, Outbox};
+
+/// Unacknowledged deliveries without a prefetch limit at which a connection gets no more, while
+/// memory is critical.
+const UNACKED_MAX: usize = 16 * 1024;
+
+impl ClientSession {
+    /// Encodes deliveries until `out` is full; the rest follow after its write. The output therefore
+    /// stays in the CPU cache and in its allocation, however long the backlog is. Returns `false` if
+    /// deliveries must wait, and only urgent events were taken.
+    pub fn deliver<C: BorrowMut<SessionChannel>>(
+        &mut self,
+        channels: &mut Channels<C>,
+        out: &mut impl Encoder,
+    ) -> bool {
+        if !self.is_open()
+            || out.is_full()
+            || self.has_open_request()
+            || self.holds_too_many(channels)
+        {
+            // A peer that does not read must not prevent its connection from being closed.
+            self.take_urgent();
+            return false;
+        }
+        self.begin_deliveries();
+        if !self.deliveries.is_empty() {
+            self.encode_deliveries(channels, out);
+        }
+        // Refill at once. The leftovers may all have been for a closed channel, and then no write
+        // would wake the task again.
+        if self.deliveries.is_empty() {
+            self.take_outbox();
+            self.begin_deliveries();
+            self.encode_deliveries(channels, out);
+        }
+        if std::mem::take(&mut self.has_filtered) || self.tap.is_some() {
+            // Submit the acks of filtered deliveries, and the firehose messages.
+            self.flush(generations(channels));
+            self.send_confirms(channels, out);
+            each(channels).for_each(|channel| channel.resume_filtered(self));
+        }
+        true
+    }
+
+    fn encode_deliveries<C: BorrowMut<SessionChannel>>(
+        &mut self,
+        channels: &mut Channels<C>,
+        out: &mut impl Encoder,
+    ) {
+        let mut bytes = 0;
+        let mut deliveries = std::mem::take(&mut self.deliveries);
+        let mut count = 0;
+        for delivery in &deliveries {
+            if out.is_full() {
+                break;
+            }
+            if count > 0 && self.should_yield() {
+                // Filters may have excluded all messages, so that no write wakes the task.
+                self.outbox.wake();
+                break;
+            }
+            bytes += Outbox::weight(delivery);
+            let (number, generation, index) = SessionChannel::split_handle(delivery.handle);
+            if let Some(channel) = find_mut(channels, number)
+                && channel.generation() as u16 == generation
+                && !channel.is_closing()
+            {
+                channel.deliver(self, index, delivery, out);
+            }
+            count += 1;
+        }
+        deliveries.drain(..count);
+        if !deliveries.is_empty() || deliveries.capacity() <= DELIVERIES_KEPT {
+            self.deliveries = deliveries;
+        }
+        if bytes > 0 {
+            self.return_credit(bytes);
+        }
+    }
+
+    /// Whether deliveries must wait for acknowledgements or free memory. Each unacknowledged
+    /// message takes memory that cannot move to disk, so one consumer could exhaust it.
+    #[inline]
+    fn holds_too_many<C: BorrowMut<SessionChannel>>(&mut self, channels: &Channels<C>) -> bool {
+        if !self.base.bodies().memory_budget().is_critical() {
+            return false;
+        }
+        let unacked: usize = each(channels).map(SessionChannel::unlimited_unacked).sum();
+        if unacked >= UNACKED_MAX && !std::mem::replace(&mut self.is_pause_logged, true) {
+            let fullest = each(channels).max_by_key(|channel| channel.unlimited_unacked());
+            let queues = fullest
+                .into_iter()
+                .flat_map(|channel| channel.consumed_queues());
+            let queues = Vec::from_iter(queues.take(5).map(|queue| queue.name.as_str()));
+            tracing::warn!(
+                connection = self.log_name(),
+                vhost = self.principal().vhost.as_str(),
+                user = self.principal().user.as_str(),
+                client = self.client_name(),
+                ?queues,
+                unacked,
+                "pausing deliveries to a connection with many unacknowledged messages, because \
+                 memory is low. Set a prefetch count for its consumers"
+            );
+        }
+        unacked >= UNACKED_MAX
+    }
+
+    /// Whether the protocol must mark its unwritten deliveries as redelivered, because other nodes
+    /// may have given the messages to their consumers. Call this directly before each write.
+    /// `has_leased` says that the output has a [leased](super::Outgoing::is_leased) delivery.
+    #[inline]
+    pub fn take_lost_deliveries(&mut self, has_leased: bool) -> bool {
+        // The lease is read first: the outbox is marked before an expired lease is restored.
+        let has_expired = self.has_encoded_lease_expired(has_leased);
+        let is_lost = self.outbox.take_marked() || has_expired;
+        if is_lost {
+            self.withheld.mark_redelivered();
+            for delivery in &mut self.deliveries {
+                delivery.redelivered = true;
+            }
+        }
+        is_lost
+    }
+
+    /// Whether any delivery taken from the outbox is not encoded yet.
+    #[inline]
+    pub(crate) fn has_deliveries(&self) -> bool {
+        !self.deliveries.is_empty()
+    }
+
+    /// Whether any event taken from the outbox is still unhandled.
+    #[inline]
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    /// Moves the unhandled events to `events`. With `urgent`, moves only those that may overtake
+    /// earlier deliveries and replies.
+    pub(crate) fn take_events(&mut self, events: &mut Vec<Event>, urgent: bool) {
+        if urgent {
+            events.extend(self.events.extract_if(.., |event| event.is_urgent()));
+        } else {
+            events.append(&mut self.events);
+        }
+    }
+
+    /// Takes all deliveries and events from the outbox.
+    pub(crate) fn take_outbox(&mut self) {
+        if self.deliveries.is_empty() && self.events.is_empty() {
+            self.outbox.take(&mut self.deliveries, &mut self.events);
+        } else {
+            let (mut deliveries, mut events) = (Vec::new(), Vec::new());
+            self.outbox.take(&mut deliveries, &mut events);
+            self.deliveries.append(&mut deliveries);
+            self.events.append(&mut events);
+        }
+    }
+
+    /// Takes from the outbox the events that must not wait for the output to drain.
+    pub(crate) fn take_urgent(&mut self) {
+        self.outbox.take_urgent(&mut self.events);
+    }
+
+    /// Drops the cancel notification of a consumer that the client has cancelled itself. It would
+    /// otherwise hit the next consumer that gets the same handle.
+    pub(crate) fn forget_cancelled(&mut self, of: u64) {
+        let is_stale =
+            |event: &Event| matches!(event, Event::ConsumerCancelled { handle } if *handle == of);
+        self.events.retain(|event| !is_stale(event));
+        if self.events.is_empty() {
+            self.withheld.cancellations_sent();
+        }
+    }
+
+    /// Drops the deliveries and events of a released consumer, whose handle may be used again.
+    pub(super) fn forget_consumer(&mut self, handle: u64) {
+        self.recall_withheld();
+        self.take_outbox();
+        self.forget_cancelled(handle);
+        let dropped = self.deliveries.extract_if(.., |it| it.handle == handle);
+        let bytes = dropped.map(|delivery| Outbox::weight(&delivery)).sum();
+        self.return_credit(bytes);
+    }
+
+    /// Returns `bytes` of credit to the outbox, and resumes consumers that waited for it.
+    pub(crate) fn return_credit(&mut self, bytes: usize) {
+        if !self.outbox.return_credit(bytes) {
+            return;
+        }
+        while let Some(waiter) = self.outbox.next_waiter() {
+            self.parts.queues.resume([waiter], self.now_ms);
+        }
+    }
+
+    /// The memory that the buffer of deliveries takes.
+    #[inline]
+    pub(crate) fn buffer_bytes(&self) -> usize {
+        self.deliveries.capacity() * size_of::<Delivery>()
+    }
+
+    /// Frees the buffers that are empty and, during a memory alarm, the route cache.
+    pub fn free_buffers(&mut self) {
+        if self.alarms().memory() {
+            self.routes = Default::default();
+        }
+        if self.deliveries.is_empty() {
+            self.deliveries = Vec::new();
+        }
+        self.outbox.free_buffers();
+    }
+}
