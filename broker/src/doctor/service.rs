@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use leveret_config::Protocol;
 use leveret_doctor::service::{Refusal, Service, SessionFacts, Step};
 use leveret_node::outbox::ChannelReport;
-use leveret_node::session::{Holds, RefusedStep};
+use leveret_node::session::{RefusedStep, SessionSnapshot};
 use leveret_node::{ConnectionInfo, Node};
 use leveret_stats::{MessageStats, Window};
 
@@ -41,14 +41,14 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Service {
         .queues()
         .filter_map(|queue| queue.exclusive_owner)
         .collect();
-    for (info, channels, holds) in node.sessions().survey() {
+    for (info, channels, snapshot) in node.sessions().survey() {
         for queue in polled_queues(&channels)
             .into_iter()
             .filter(|_| !info.for_http)
         {
             *service.pollers.entry(queue).or_default() += 1;
         }
-        let mut session = session(node, (&info, &channels, &holds), window_s);
+        let mut session = session(node, (&info, &channels, &snapshot), window_s);
         session.closing_discards |= owners.contains(&info.id);
         if session.is_notable() {
             service.sessions.push(session);
@@ -137,23 +137,23 @@ fn refusals(node: &Node, window_ms: u64) -> Vec<Refusal> {
 
 fn session(
     node: &Node,
-    (info, channels, holds): (&ConnectionInfo, &[ChannelReport], &Holds),
+    (info, channels, snapshot): (&ConnectionInfo, &[ChannelReport], &SessionSnapshot),
     window_s: u64,
 ) -> SessionFacts {
     let mut session = SessionFacts {
         pid: leveret_stats::pid(node.name(), info.id, 0),
-        wait: holds.wait.map(|(ms, what)| (ms, what.to_owned())),
+        wait: snapshot.wait.map(|(ms, what)| (ms, what.to_owned())),
         ..SessionFacts::default()
     };
     for consumer in channels.iter().flat_map(|channel| &channel.consumers) {
         session.closing_discards |=
-            consumer.queue.auto_delete || consumer.no_ack && holds.has_unsent;
+            consumer.queue.auto_delete || consumer.no_ack && snapshot.has_unsent;
         session
             .unsent
-            .extend(holds.has_unsent.then_some(consumer.queue.id.0));
+            .extend(snapshot.has_unsent.then_some(consumer.queue.id.0));
     }
     let mut old: BTreeMap<(u16, u64), u64> = BTreeMap::new();
-    for (&(number, queue, age_s), count) in &holds.unacked {
+    for (&(number, queue, age_s), count) in &snapshot.unacked {
         if u64::from(age_s) > window_s {
             *old.entry((number, queue)).or_default() += count;
         }

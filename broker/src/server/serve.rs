@@ -88,7 +88,7 @@ pub(super) async fn serve(
     } = services;
     let sampler = leveret_host::spawn(Arc::clone(node.base().scheduler()).sample_delays());
     let timers = leveret_host::spawn(Arc::clone(node.queues()).run_timers());
-    let keeper = leveret_host::spawn(Arc::clone(node.sessions()).keep_stored());
+    let reaper = leveret_host::spawn(Arc::clone(node.sessions()).reap_stored_sessions());
     crate::logging::exchange::attach(&node);
     let events = leveret_host::spawn(Arc::clone(node.event_exchange()).publish());
     let vhost_bytes = leveret_host::spawn(vhost_bytes);
@@ -196,8 +196,8 @@ pub(super) async fn serve(
     while !node.connections().is_empty() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    keeper.abort();
-    let _ = keeper.await;
+    reaper.abort();
+    let _ = reaper.await;
     events.abort();
     let _ = events.await;
     sampler.abort();

@@ -106,7 +106,6 @@ pub use replicas::rpc::{AdminRequest, NodeQuery};
 pub use session::consume::originals::fit_properties;
 pub use session::flow::in_flight::InFlightBudget;
 pub use session::login::renewal::RenewalError;
-pub use session::streams::metadata::MetadataView;
 pub use startup::config_check::{DefinitionsTrial, check_config};
 pub use startup::listed::open_listed;
 pub use startup::markers::{apply_join_file, may_be_member};
@@ -124,7 +123,6 @@ pub use wiring::{cluster_node, trace};
 
 pub(crate) use base::{DISK_FULL, default_name};
 pub(crate) use clients::traffic::channel::Route;
-pub(crate) use session::publish::Publisher;
 pub(crate) use tools::backup::Backup;
 
 /// Publishers, readers, consumer groups and stored offsets of streams.
@@ -133,7 +131,14 @@ pub mod streams {
     pub use crate::session::streams::OffsetSpec;
     pub use crate::session::streams::addresses::{StreamAddress, StreamLocator, StreamNodes};
     pub use crate::session::streams::member::GroupMember;
+    pub use crate::session::streams::metadata::{
+        MetadataView, declare_partition, declare_super_stream, read_metadata,
+    };
+    pub use crate::session::streams::monitor::StreamMonitor;
     pub use crate::session::streams::publisher::StreamPublisher;
     pub use crate::session::streams::reader::{StreamMessage, StreamReader};
     pub use crate::session::streams::suspended::SuspendedRequest;
+    pub use crate::session::streams::tracking::{
+        publisher_sequence, resolve_offset, store_offset, stored_offset, stream_stats,
+    };
 }

@@ -77,6 +77,7 @@ impl<'frame> Entries<'_, 'frame> {
         }
         let reserve = || {
             self.client
+                .flow
                 .admit_body(bytes as u64, self.may_wait)
                 .ok_or(Error::Waits)
         };

@@ -64,7 +64,7 @@ fn connect(
         ),
     };
     if protocol.is_web() {
-        connection.client_mut().set_protocol(web_name);
+        connection.client_mut().login.set_protocol(web_name);
     }
     connection
 }
@@ -145,8 +145,8 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
                 node.sessions(),
                 peer,
             ));
-            connection.client_mut().set_slot(&slot);
-            connection.client_mut().add_facts(facts);
+            connection.client_mut().login.set_slot(&slot);
+            connection.client_mut().login.add_facts(facts);
             return drive(node, stream, Some(Probe::new()), connection, start).await;
         }
     }
@@ -181,9 +181,9 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
     }
     let mut connection = connect(&node, peer, protocol, &start.input, http_login);
     let client = connection.client_mut();
-    client.set_certificate_client_id(client_id.flatten());
-    client.set_slot(&slot);
-    client.add_facts(facts);
+    client.login.set_certificate_client_id(client_id.flatten());
+    client.login.set_slot(&slot);
+    client.login.add_facts(facts);
     drive(node, stream, Some(Probe::new()), connection, start).await;
 }
 

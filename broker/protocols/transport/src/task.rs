@@ -275,7 +275,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             .update(scheduler, self.received.0, self.sent.0, client.polled_ms());
         if let Some(info) = client.info() {
             let flow = match self.connection.flow() {
-                Flow::Running if !client.congestion_pause().is_zero() => Flow::Flow,
+                Flow::Running if !client.flow.congestion_pause().is_zero() => Flow::Flow,
                 flow => flow,
             };
             info.traffic
@@ -292,12 +292,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
 
     /// Whether the publisher is throttled. Starts the throttle if a queue reported congestion.
     fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
-        if !self.connection.client().congestion_pause().is_zero() {
+        if !self.connection.client().flow.congestion_pause().is_zero() {
             // The wait for a turn usually ends before its timer.
             self.throttle = None;
         }
-        if self.connection.client_mut().take_congested() {
-            let pause = THROTTLE.max(self.connection.client().congestion_pause());
+        if self.connection.client_mut().flow.take_congested() {
+            let pause = THROTTLE.max(self.connection.client().flow.congestion_pause());
             self.throttle = Some(Box::pin(sleep(pause)));
         }
         let is_throttled = self
@@ -533,7 +533,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
 
     /// Writes pending output. Returns whether there was progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.stage == Stage::Detached || self.connection.client().has_hung_up() {
+        if self.stage == Stage::Detached || self.connection.client().flow.has_hung_up() {
             self.connection.discard_output();
             return false;
         }

@@ -86,8 +86,8 @@ impl ClientSession {
         info.flows.lock().insert(number, totals);
         events::channel_created(&self.base, &info, number);
         self.base.connections().set_channels(&info, open + 1);
-        self.counts.channels_opened += 1;
-        self.fan_out += super::REQUEST_FAN_OUT;
+        self.stats.counts.channels_opened += 1;
+        self.flow.count_request();
         Ok(channel)
     }
 
@@ -121,7 +121,7 @@ impl ClientSession {
             self.base.connections().remove_channel(info, number);
             events::channel_closed(&self.base, info, number);
         }
-        self.counts.channels_closed += 1;
+        self.stats.counts.channels_closed += 1;
     }
 
     /// Answers an operator's query for the session's channels.
@@ -134,8 +134,13 @@ impl ClientSession {
             each(channels).for_each(|channel| channel.report_unacked(self.id, &query));
         }
         let open = each(channels).filter(|channel| !channel.is_closing());
-        let reports =
-            open.map(|it| it.report(self.confirms.unconfirmed(it.number(), it.generation())));
+        let reports = open.map(|it| {
+            it.report(
+                self.publisher
+                    .confirms
+                    .unconfirmed(it.number(), it.generation()),
+            )
+        });
         let reports: Vec<ChannelReport> = reports.collect();
         self.answer_survey(
             channels,
@@ -147,9 +152,19 @@ impl ClientSession {
 
     /// Ends the session: requeues its unacknowledged deliveries and deletes its exclusive queues.
     pub fn release<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
+        self.release_with(channels, |_| {});
+    }
+
+    /// Like [`ClientSession::release`]. `before_removal` runs after the channels are released,
+    /// while the connection is still in the registry.
+    pub(super) fn release_with<C: BorrowMut<SessionChannel>>(
+        &mut self,
+        channels: &mut Channels<C>,
+        before_removal: impl FnOnce(&ClientSession),
+    ) {
         // A proposal in flight may declare one more exclusive queue.
-        let proposed = self.asked.was_asked(Question::Proposal);
-        if self.release_all_but_queues(channels) {
+        let proposed = self.request.asked.was_asked(Question::Proposal);
+        if self.release_all_but_queues(channels, before_removal) {
             self.parts.metadata.close_owner(self.id, proposed);
         }
     }
@@ -162,7 +177,7 @@ impl ClientSession {
         channels: &mut Channels<C>,
     ) -> Result<(), Fault> {
         if self.is_open() {
-            self.release_all_but_queues(channels);
+            self.release_all_but_queues(channels, |_| {});
         }
         let id = self.id;
         self.ask(Question::Proposal, |parts, reply| {
@@ -176,11 +191,12 @@ impl ClientSession {
     fn release_all_but_queues<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &mut Channels<C>,
+        before_removal: impl FnOnce(&ClientSession),
     ) -> bool {
         self.end_request();
         self.now_ms = self.base.now_ms();
         self.outbox.close();
-        self.driver.release();
+        self.flow.give_up_body();
         self.checks = Default::default();
         run_blocking(
             each(channels).map(SessionChannel::release_bytes).sum(),
@@ -190,12 +206,12 @@ impl ClientSession {
                 each(channels).for_each(|channel| channel.stop_deliveries(self));
                 for mut channel in channels.iter_mut().filter_map(Option::take) {
                     C::borrow_mut(&mut channel).release(self);
-                    self.counts.channels_closed += 1;
+                    self.stats.counts.channels_closed += 1;
                 }
             },
         );
         self.flush(|_| 0);
-        self.release_stored();
+        before_removal(self);
         if let Some(mut calls) = self.calls.take() {
             calls.closed();
         }
@@ -204,7 +220,7 @@ impl ClientSession {
             self.base.connections().remove(info.id);
             events::connection_closed(&self.base, info);
             info.flows.lock().clear();
-            self.counts.connections_closed += 1;
+            self.stats.counts.connections_closed += 1;
         }
         self.end_poll(channels);
         info.is_some()

@@ -28,7 +28,7 @@ pub struct Outgoing<'a> {
     /// Another consumer may have had the message.
     pub redelivered: bool,
     /// `redelivered` is false only while the delivery lease holds: see
-    /// [`ClientSession::take_lost_deliveries`](super::ClientSession::take_lost_deliveries).
+    /// [`Deliveries::take_lost`](super::Deliveries::take_lost).
     pub is_leased: bool,
     /// The content, with the headers that the broker adds.
     pub content: Content<'a>,

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use leveret_amqp_codec::ReplyCode;
-use leveret_topology::{INTERNAL_USER, Name, Refusal, SESSION_BYTES_MAX, Tenant, Topology, VHost};
+use leveret_topology::{Name, Refusal, SESSION_BYTES_MAX, Tenant, Topology, VHost};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -65,24 +65,11 @@ impl Use<'_> {
 }
 
 impl ClientSession {
-    /// Whether the user of a connection has the tag `administrator`. A shovel or a federation link
-    /// that runs as the broker is a tenant of its virtual host.
-    pub(super) fn is_administrator(&self, topology: &Topology, info: &ConnectionInfo) -> bool {
-        const TAG: &str = "administrator";
-        match self.identity() {
-            _ if info.user == INTERNAL_USER => info.for_http,
-            Some(identity) => identity.tags().iter().any(|tag| tag == TAG),
-            None => topology.user(&info.user).is_some_and(|it| it.has_tag(TAG)),
-        }
-    }
-
-    pub(super) fn tenant(&self, topology: &Topology, info: &ConnectionInfo) -> Tenant {
-        topology.tenant(self.is_administrator(topology, info))
-    }
-
     pub(super) fn own_tenant(&self, topology: &Topology) -> Tenant {
         let info = self.info.as_ref();
-        info.map_or(topology.tenant(true), |info| self.tenant(topology, info))
+        info.map_or(topology.tenant(true), |info| {
+            self.login.tenant(topology, info)
+        })
     }
 
     /// Checks one use of a limit. The caller must not hold the topology lock.
@@ -102,7 +89,7 @@ impl ClientSession {
         info: &ConnectionInfo,
         tally: &Tally,
     ) -> Result<(), Refusal> {
-        let Some(opening) = self.opening.as_ref().filter(|it| !it.peer.within) else {
+        let Some(opening) = self.login.opening().filter(|it| !it.peer.within) else {
             return Ok(());
         };
         let (listener, vhost) = (listener_of(info.protocol()), &info.vhost);
@@ -265,7 +252,7 @@ impl ClientSession {
     /// 406 if the virtual host's open transactions exceed its share of the node's limit.
     #[inline]
     pub fn hold_transaction(&self, held: &mut Held, bytes: usize) -> Result<(), Fault> {
-        let Some(usage) = &self.usage else {
+        let Some(usage) = self.flow.usage() else {
             return Ok(());
         };
         let own = held.set(&usage.transactions, bytes as u64);

@@ -10,7 +10,7 @@ use super::peers::Peers;
 use crate::base::resources::incoming::IncomingBodies;
 use crate::queues::search::Finder;
 use crate::replicas::mode::Mode;
-use crate::session::flow::fairness::Bulk;
+use crate::session::flow::fairness::Fairness;
 use crate::{Base, InFlightBudget, MetadataLog, Queues, ReplyRoutes, Rules};
 
 /// All that a protocol needs of a node to create a [`ClientSession`](super::ClientSession).
@@ -29,7 +29,7 @@ pub struct Sessions {
     pub(crate) peers: Peers,
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     pub(crate) in_flight_budget: InFlightBudget,
-    pub(crate) bulk: Bulk,
+    pub(crate) fairness: Fairness,
     pub(crate) stream_addresses: super::streams::addresses::StreamAddresses,
     pub(crate) next_id: AtomicU64,
     pub(super) refusals: super::diagnostics::refusals::Refusals,
@@ -69,7 +69,7 @@ impl Sessions {
             )),
             peers: Peers::new(base, mode),
             reply_routes: Arc::clone(&queues.reply_routes),
-            bulk: Bulk::new(crate::base::scaling::worker_threads(&base.config)),
+            fairness: Fairness::new(crate::base::scaling::worker_threads(&base.config)),
             stream_addresses: Default::default(),
             refusals: Default::default(),
             surveys: Default::default(),

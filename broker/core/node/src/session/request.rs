@@ -7,26 +7,57 @@
 use std::sync::Arc;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_topology::Name;
 
 use super::{ClientSession, Fault, Sessions};
 use crate::InUse;
-use crate::clients::pending_reply::{Answer, PendingReply, Question};
+use crate::clients::outbox::Outbox;
+use crate::clients::pending_reply::{Answer, Asked, PendingReply, Question};
+
+/// What a session keeps between the runs of its current request.
+#[derive(Debug, Default)]
+pub(crate) struct Request {
+    /// The questions that the request has asked the node.
+    pub(crate) asked: Asked,
+    /// The generated name of a queue whose declare waits for an answer.
+    pub(super) declaring: Option<Name>,
+    /// The request has replaced the login, and waits for the checks that follow.
+    pub(super) has_renewed: bool,
+    /// The audit entry of a purge or delete that waits for an answer.
+    pub(super) discarding: Option<Box<leveret_audit::Pending>>,
+}
+
+impl Request {
+    /// Whether an earlier run of the handler has passed its checks and made its proposal, directly
+    /// or through a queue's leader.
+    pub(super) fn has_proposed(&self) -> bool {
+        self.asked.was_asked(Question::Proposal) || self.asked.was_asked(Question::Delete)
+    }
+
+    /// Makes the request wait until the result is answered. Its handler then reads the metadata
+    /// again.
+    pub(super) fn suspend(&mut self, outbox: &Arc<Outbox>) -> Arc<PendingReply> {
+        let reply = PendingReply::new(Question::Metadata, Arc::clone(outbox));
+        self.asked.push(Arc::clone(&reply));
+        reply
+    }
+}
 
 impl ClientSession {
     /// Starts a request, or the repetition of one that had to wait.
     #[inline]
     pub fn begin_request(&mut self) {
-        self.asked.restart();
+        self.request.asked.restart();
     }
 
     /// Ends a request that has succeeded or failed, or that the protocol gives up.
     #[inline]
     pub fn end_request(&mut self) {
-        if !self.asked.is_empty() || self.declaring.is_some() {
-            self.asked.clear();
-            self.declaring = None;
-            self.has_renewed = false;
-            self.discarding = None;
+        if !self.request.asked.is_empty() || self.request.declaring.is_some() {
+            self.request.asked.clear();
+            self.request.declaring = None;
+            self.request.has_renewed = false;
+            self.request.discarding = None;
         }
     }
 
@@ -34,19 +65,20 @@ impl ClientSession {
     /// change their target.
     #[inline]
     pub fn has_open_request(&self) -> bool {
-        !self.asked.is_empty()
+        !self.request.asked.is_empty()
     }
 
     /// Whether the session takes no request now, because an answer is missing or a large message is
     /// still being submitted.
     #[inline]
     pub fn is_waiting(&self) -> bool {
-        self.asked.is_waiting() || self.spread.is_some()
+        self.request.asked.is_waiting() || self.publisher.large_fanout.is_some()
     }
 
     /// How long a transaction's commit has waited for its outcome, if one waits.
     pub fn commit_wait_ms(&self) -> Option<u64> {
-        let waits = self.asked.is_waiting() && self.asked.was_asked(Question::Commit);
+        let waits =
+            self.request.asked.is_waiting() && self.request.asked.was_asked(Question::Commit);
         waits.then(|| self.base.now_ms().saturating_sub(self.waits.answer_ms))
     }
 
@@ -62,16 +94,16 @@ impl ClientSession {
         question: Question,
         start: impl FnOnce(&Sessions, &Arc<PendingReply>) -> Option<Answer>,
     ) -> Result<Answer, Fault> {
-        let reply = match self.asked.next(question) {
+        let reply = match self.request.asked.next(question) {
             Some(reply) => reply,
             None => {
-                self.fan_out += super::REQUEST_FAN_OUT;
+                self.flow.count_request();
                 let reply = PendingReply::new(question, Arc::clone(&self.outbox));
                 if let Some(answer) = start(&self.parts, &reply) {
                     reply.set(answer);
                 }
                 self.waits.answer_ms = self.now_ms;
-                self.asked.push(Arc::clone(&reply));
+                self.request.asked.push(Arc::clone(&reply));
                 reply
             }
         };
@@ -98,12 +130,12 @@ impl ClientSession {
 
     #[cold]
     fn ask_for_metadata(&mut self) -> Result<(), Fault> {
-        if self.asked.has_read_metadata() {
+        if self.request.asked.has_read_metadata() {
             // An earlier run of the handler has read the metadata and asked a follow-up question.
             return Ok(());
         }
         // An earlier answer may be stale by now.
-        self.asked.clear();
+        self.request.asked.clear();
         self.ask(Question::Metadata, |parts, reply| {
             parts.metadata.await_metadata(reply)
         })?;
@@ -121,7 +153,7 @@ impl ClientSession {
     /// As [`ClientSession::ask`].
     pub(crate) fn await_propagation(&mut self, index: Option<u64>) -> Result<(), Fault> {
         let lagging = self.parts.metadata.unpropagated_command(index);
-        if lagging.is_some() || self.asked.was_asked(Question::Everywhere) {
+        if lagging.is_some() || self.request.asked.was_asked(Question::Everywhere) {
             self.ask(Question::Everywhere, |parts, reply| {
                 parts.metadata.await_propagation(lagging.or(index), reply)
             })?;

@@ -101,7 +101,10 @@ impl Channel {
         let payload = frame.payload;
         match (frame.kind, incoming.size) {
             (FrameKind::Header, None) => {
-                let header = ContentHeaderRef::parse_from(payload, core.client.carries_originals());
+                let header = ContentHeaderRef::parse_from(
+                    payload,
+                    core.client.principal().carries_originals,
+                );
                 let header = header.map_err(|error| match error {
                     ContentHeaderError::TooShort => {
                         Fault::hard(ReplyCode::FrameError, unknown_frame_text(frame))

@@ -42,7 +42,7 @@ pub struct Core {
 
 impl Core {
     pub(crate) fn of(mut client: ClientSession, frame_max: u32) -> Core {
-        client.order_returns();
+        client.publisher.order_returns();
         Core {
             client,
             out: Vec::new(),
@@ -104,7 +104,7 @@ impl Core {
     /// Sends the waiting returns of channels that are closing.
     pub(crate) fn send_waiting_returns(&mut self, channels: RangeInclusive<u16>) {
         let (client, mut frames) = self.split();
-        client.send_waiting_returns(channels, &mut frames);
+        client.publisher.send_waiting_returns(channels, &mut frames);
     }
 
     /// Sends the held replies if their record has become durable.

@@ -59,13 +59,13 @@ impl Connection {
         if self.phase == Phase::Header {
             return self.protocol_header(bytes);
         }
-        if self.core.client.alarm().is_some() && self.is_blocked_by_alarm(bytes) {
+        if self.core.client.flow.alarm().is_some() && self.is_blocked_by_alarm(bytes) {
             if !self.is_exempt(bytes) {
                 self.notify_blocked();
                 return Parsed::Blocked;
             }
             self.notify_unblocked();
-            self.core.client.count_work(EXEMPT_FRAME_FAN_OUT);
+            self.core.client.flow.count_work(EXEMPT_FRAME_FAN_OUT);
         }
         let (frame, size) = match parse_frame(
             bytes,
@@ -114,7 +114,7 @@ impl Connection {
         let client = &self.core.client;
         self.phase == Phase::Running
             && !client.has_open_request()
-            && client.blocks_publish(reserved)
+            && client.flow.blocks_publish(reserved)
     }
 
     /// Whether `bytes` start with a frame of a publish that `max-bytes` does not hold back. The
@@ -122,9 +122,10 @@ impl Connection {
     #[cold]
     fn is_exempt(&self, bytes: &[u8]) -> bool {
         let client = &self.core.client;
-        let (true, &[kind @ (HEADER | BODY), high, low, ..]) = (client.has_exemptions(), bytes)
+        let (true, &[kind @ (HEADER | BODY), high, low, ..]) =
+            (client.flow.has_exemptions(), bytes)
         else {
-            return client.has_exemptions();
+            return client.flow.has_exemptions();
         };
         let channel = self
             .channels
@@ -138,12 +139,13 @@ impl Connection {
             let Ok(Some((frame, _))) = parse_frame(bytes, frame_max) else {
                 return true;
             };
-            match ContentHeaderRef::parse_from(frame.payload, client.carries_originals()) {
+            match ContentHeaderRef::parse_from(frame.payload, client.principal().carries_originals)
+            {
                 Ok(header) => properties = header.properties,
                 Err(_) => return true,
             }
         }
-        client.is_exempt(exchange, key, Some(properties))
+        client.flow.is_exempt(exchange, key, Some(properties))
     }
 
     /// Reserves memory for a large body. Returns `false` if the connection must wait. A malformed
@@ -160,7 +162,7 @@ impl Connection {
             && channel.expects_content()
             && channel.reservation().is_none()
         {
-            match client.admit_body(size, may_wait) {
+            match client.flow.admit_body(size, may_wait) {
                 Some(reservation) => channel.keep_reservation(reservation),
                 None => return false,
             }
@@ -379,7 +381,7 @@ impl Connection {
     ) -> Result<usize, Failed> {
         // Above `max-bytes`, the content frames decide whether a new publish is blocked.
         let client = &self.core.client;
-        let is_admitted = client.alarm().is_none() || client.has_open_request();
+        let is_admitted = client.flow.alarm().is_none() || client.has_open_request();
         let whole = self.whole_content(number, rest).filter(|_| is_admitted);
         let Some((header, body, used)) = whole else {
             channel.begin_content(publish);

@@ -103,7 +103,10 @@ impl ClientProtocol for Connection {
     #[inline]
     fn mark_redeliveries(&mut self) {
         let (client, frames) = self.core.split();
-        if client.take_lost_deliveries(frames.progress.has_first_deliveries()) {
+        if client
+            .deliveries
+            .take_lost(frames.progress.has_first_deliveries())
+        {
             (frames.progress).mark_first_deliveries(frames.out, set_redelivered);
         }
     }

@@ -46,9 +46,9 @@ const VHOST_PROPERTY: &str = "leveret.vhost";
 /// The maximum frame size until connection.tune-ok.
 pub(super) fn initial_frame_max(client: &ClientSession) -> u32 {
     let config = client.config();
-    let is_in_process = client.peer().is_some_and(|peer| peer.within);
+    let is_in_process = client.login.peer().is_some_and(|peer| peer.within);
     let is_given = config.explicit.initial_frame_max;
-    let has_tokens = client.accepts_tokens() && (is_in_process || !is_given);
+    let has_tokens = client.login.accepts_tokens() && (is_in_process || !is_given);
     let least = if has_tokens { TOKEN_FRAME_BYTES } else { 4096 };
     config.limits.initial_frame_max.max(least)
 }
@@ -129,9 +129,14 @@ impl Connection {
     /// The SASL mechanisms to offer. As in RabbitMQ, EXTERNAL is offered on every TLS connection
     /// and refused later if there is no client certificate.
     fn mechanisms(&self) -> impl Iterator<Item = Mechanism> + '_ {
-        let tls = self.core.client.peer().is_some_and(|peer| peer.tls);
+        let tls = self.core.client.login.peer().is_some_and(|peer| peer.tls);
         let configured = self.core.client.config().access.mechanisms.as_slice();
-        let within = self.core.client.peer().is_some_and(|peer| peer.within);
+        let within = self
+            .core
+            .client
+            .login
+            .peer()
+            .is_some_and(|peer| peer.within);
         let offered = if within {
             &[Mechanism::Plain]
         } else {
@@ -173,9 +178,14 @@ impl Connection {
         handshake.client_name = client_name;
         let mut properties = leveret_topology::arguments_to_json(&m.client_properties);
         // As in RabbitMQ, the backends get the virtual host of an in-process client with its login.
-        let is_in_process = self.core.client.peer().is_some_and(|peer| peer.within);
+        let is_in_process = self
+            .core
+            .client
+            .login
+            .peer()
+            .is_some_and(|peer| peer.within);
         if is_in_process && let Some(vhost) = text(VHOST_PROPERTY) {
-            self.core.client.announce_login(&vhost, None);
+            self.core.client.login.announce(&vhost, None);
             if let Some(shown) = properties.as_object_mut() {
                 shown.remove(VHOST_PROPERTY);
             }
@@ -268,7 +278,12 @@ impl Connection {
             cancel_notify: handshake.has_capability("consumer_cancel_notify"),
             blocked_notify: handshake.has_capability("connection.blocked"),
         };
-        let is_in_process = self.core.client.peer().is_some_and(|peer| peer.within);
+        let is_in_process = self
+            .core
+            .client
+            .login
+            .peer()
+            .is_some_and(|peer| peer.within);
         let vhost = super::name(&m.virtual_host);
         if let Err(fault) = self.core.client.open(vhost, &negotiated) {
             match fault.code {
@@ -278,19 +293,19 @@ impl Connection {
             }
             return Ok(());
         }
-        if self.core.client.is_mover() && handshake.has_capability("leveret.originals") {
-            self.core.client.deliver_originals();
+        if self.core.client.principal().is_mover && handshake.has_capability("leveret.originals") {
+            self.core.client.deliveries.keep_originals();
         }
-        if self.core.client.is_mover() && handshake.has_capability("leveret.bcc") {
+        if self.core.client.principal().is_mover && handshake.has_capability("leveret.bcc") {
             self.core.client.deliver_hidden_keys();
         }
         self.handshake = None;
         // A mover would lose the omitted headers for good.
-        if !self.core.client.is_mover() && !is_in_process && self.core.frame_max != 0 {
+        if !self.core.client.principal().is_mover && !is_in_process && self.core.frame_max != 0 {
             self.core.properties_max =
                 self.core.frame_max - (FRAME_OVERHEAD + CONTENT_HEADER_HEAD) as u32;
         }
-        if self.core.client.is_mover() && self.core.frame_max != 0 {
+        if self.core.client.principal().is_mover && self.core.frame_max != 0 {
             self.core.frame_slack = 64 << 10;
         }
         self.core.send(0, ConnectionOpenOk::default());

@@ -118,7 +118,7 @@ impl Connection {
 
     /// Sends connection.unblocked at the end of an alarm, if the client was sent connection.blocked.
     fn alarm_changed(&mut self) {
-        if self.core.client.alarm().is_none() {
+        if self.core.client.flow.alarm().is_none() {
             self.notify_unblocked();
         }
     }
@@ -136,7 +136,7 @@ impl Connection {
     fn notify_blocked(&mut self) {
         self.core.published = true;
         let client = &self.core.client;
-        if let Some(reason) = client.alarm()
+        if let Some(reason) = client.flow.alarm()
             && client.principal().blocked_notify
             && !std::mem::replace(&mut self.blocked_sent, true)
         {

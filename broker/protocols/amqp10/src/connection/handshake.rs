@@ -28,7 +28,7 @@ const SASL_OK: Value<'_> = Ubyte(0);
 const SASL_REFUSED: Value<'_> = Ubyte(1);
 
 pub fn initial_frame_max(client: &ClientSession) -> usize {
-    let least = if client.accepts_tokens() {
+    let least = if client.login.accepts_tokens() {
         LARGE_FRAME_BYTES
     } else {
         LOGIN_FRAME_BYTES
@@ -72,6 +72,7 @@ impl Connection {
     fn mechanisms(&self) -> Vec<&'static str> {
         let has_certificate = self
             .client
+            .login
             .peer()
             .is_some_and(|peer| peer.certificate_name.is_some());
         let configured = self.client.config().access.mechanisms.iter().copied();
@@ -79,7 +80,7 @@ impl Connection {
             .filter(|it| *it == Mechanism::Plain || *it == Mechanism::External && has_certificate);
         usable
             .map(Mechanism::name)
-            .chain(self.client.allows_anonymous().then_some("ANONYMOUS"))
+            .chain(self.client.login.allows_anonymous().then_some("ANONYMOUS"))
             .collect()
     }
 
@@ -152,7 +153,7 @@ impl Connection {
             ..Negotiated::default()
         };
         let id = container.text().map(|id| ("container_id", id.to_owned()));
-        self.client.add_facts(id);
+        self.client.login.add_facts(id);
         let is_short = |id: &&str| id.len() <= super::attach::LABEL_BYTES_MAX;
         self.container = container.text().filter(is_short).map(Box::from);
         self.client.open(vhost, &negotiated)?;
@@ -166,7 +167,7 @@ impl Connection {
         self.send_open();
         self.phase = Phase::Running;
         // A new connection has never had credit, so none of its messages can be in flight.
-        self.intake.alarm_allowance = self.client.alarm().map(|_| 0);
+        self.intake.alarm_allowance = self.client.flow.alarm().map(|_| 0);
         Ok(())
     }
 

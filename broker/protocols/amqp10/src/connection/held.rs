@@ -31,7 +31,7 @@ impl Connection {
             return Ok(false);
         };
         let properties = &mut self.intake.properties;
-        Ok(self.client.blocks_publish(None)
+        Ok(self.client.flow.blocks_publish(None)
             && is_message_exempt(&self.client, &link.target, message, properties) == Some(false))
     }
 
@@ -45,7 +45,7 @@ impl Connection {
             .filter(|link| matches!(link, Link::Incoming(link) if may_hold(link)));
         let held = holding.map(|link| link.partial_bytes().next_multiple_of(HELD_BYTES_MIN));
         let bytes = payload.len() + held.sum::<usize>();
-        if bytes <= ALARM_ALLOWANCE || self.is_suspended || !self.client.blocks_publish(None) {
+        if bytes <= ALARM_ALLOWANCE || self.is_suspended || !self.client.flow.blocks_publish(None) {
             return false;
         }
         let Ok((session, _)) = self.wire.session(channel) else {

@@ -51,12 +51,14 @@ fn is_exempt(client: &ClientSession, link: &Link) -> bool {
     if let Some(address) = link.target.address()
         && let Some(key) = &address.key
     {
-        return client.is_exempt(address.exchange.as_bytes(), key.as_bytes(), None);
+        return client
+            .flow
+            .is_exempt(address.exchange.as_bytes(), key.as_bytes(), None);
     }
     match &link.last_route {
         _ if link.held.is_some() => false,
-        Some(route) => client.is_exempt(&route.exchange, &route.key, None),
-        None => client.has_exemptions(),
+        Some(route) => client.flow.is_exempt(&route.exchange, &route.key, None),
+        None => client.flow.has_exemptions(),
     }
 }
 
@@ -71,7 +73,11 @@ pub(super) fn is_message_exempt(
     let mut passes = None;
     let _ = with_publish(target.address(), message, false, properties, |publish| {
         let properties = Some(publish.properties);
-        passes = Some(client.is_exempt(publish.exchange, publish.routing_key, properties));
+        passes = Some(
+            client
+                .flow
+                .is_exempt(publish.exchange, publish.routing_key, properties),
+        );
         Ok(())
     });
     passes
@@ -99,7 +105,7 @@ impl Intake {
         {
             let may_wait = self.reservations.is_empty();
             self.reservations
-                .extend(client.admit_body(RESERVATION_BYTES as u64, may_wait));
+                .extend(client.flow.admit_body(RESERVATION_BYTES as u64, may_wait));
         }
     }
 
@@ -120,7 +126,7 @@ impl Connection {
 
     /// Handles the start or end of a resource alarm, and a change of the links that are exempt.
     pub(super) fn alarm_changed(&mut self) {
-        let is_on = self.client.alarm().is_some();
+        let is_on = self.client.flow.alarm().is_some();
         let is_changed = is_on != self.intake.alarm_allowance.is_some();
         if is_changed {
             self.intake.alarm_allowance = is_on.then_some(ALARM_ALLOWANCE);
@@ -178,10 +184,10 @@ impl Connection {
         }
         // The connection's reservation is for a message that began before the block.
         let reserved = reserved.filter(|_| !link.is_new_in_block);
-        if !self.client.blocks_publish(reserved) {
+        if !self.client.flow.blocks_publish(reserved) {
             return true;
         }
-        if link.partial.is_none() && self.client.has_exemptions() {
+        if link.partial.is_none() && self.client.flow.has_exemptions() {
             let properties = &mut self.intake.properties;
             if is_message_exempt(&self.client, &link.target, frame.payload, properties)
                 == Some(true)

@@ -250,7 +250,7 @@ impl ClientProtocol for Connection {
     }
 
     fn mark_redeliveries(&mut self) {
-        if self.client.take_lost_deliveries(self.wire.has_leased()) {
+        if self.client.deliveries.take_lost(self.wire.has_leased()) {
             self.wire.mark_redelivered();
         }
     }

@@ -1,7 +1,8 @@
 //! Makes the changes of many topic filters in one commit of the metadata.
 
 use leveret_amqp_codec::FieldTable;
-use leveret_node::session::{BindingSpec, SubscriptionChanges};
+use leveret_node::session::BindingSpec;
+use leveret_node::session::stored_sessions::SubscriptionChanges;
 
 use super::steps::Ran;
 use super::subscribe::{Change, Request};
@@ -41,7 +42,7 @@ impl Connection {
             return self.prepare(commit).map(|()| Ran::Partly);
         };
         if !changes.is_empty() {
-            let at = self.client.commit_subscriptions(changes)?;
+            let at = changes.commit(&mut self.client)?;
             self.hold_until(at);
             return Ok(Ran::Partly);
         }

@@ -4,7 +4,8 @@
 //! before it. A connection that fails after its claim is accepted and then disconnected.
 
 use leveret_node::session::driver::ClientProtocol;
-use leveret_node::session::{Claim, Credentials, Lifecycle, Negotiated};
+use leveret_node::session::stored_sessions::Claim;
+use leveret_node::session::{Credentials, Lifecycle, Negotiated, stored_sessions};
 use leveret_topology::{Name, StoredMessage, Will};
 
 use super::publish::RECEIVE_MAXIMUM;
@@ -103,9 +104,10 @@ fn random() -> Result<u64, Failure> {
 
 impl Connection {
     pub(super) fn connect(&mut self, body: &[u8]) -> Result<(), Failure> {
-        self.arrival.earliest_ms = self.client.earliest_arrival_ms();
+        self.arrival.earliest_ms = stored_sessions::earliest_arrival_ms(&self.client);
         let connect = Connect::parse(body, &mut self.sender.version)?;
         self.client
+            .login
             .set_protocol(protocol_name(self.sender.version, self.is_web));
         self.sender.mapping.is_sparkplug = self.settings.mqtt.sparkplug;
         let mut reply = self.negotiate(&connect);
@@ -204,9 +206,9 @@ impl Connection {
     }
 
     fn client_id(&self, connect: &Connect<'_>) -> Result<Name, Failure> {
-        let has_certificate = self.client.peer().is_some_and(|peer| peer.tls);
+        let has_certificate = self.client.login.peer().is_some_and(|peer| peer.tls);
         if self.settings.mqtt.client_id_from_certificate && has_certificate {
-            let fits = self.client.certificate_client_id() == Some(connect.client_id);
+            let fits = self.client.login.certificate_client_id() == Some(connect.client_id);
             ensure(
                 fits,
                 Reason::InvalidClientId,
@@ -228,6 +230,7 @@ impl Connection {
     fn login(&self, connect: &Connect<'_>) -> Result<(Login, Name), Failure> {
         let (client, settings) = (&self.client, &self.settings.mqtt);
         let subject = client
+            .login
             .peer()
             .and_then(|peer| peer.certificate_name.as_deref());
         let (login, vhost) = match (connect.user, connect.password, subject) {
@@ -255,7 +258,7 @@ impl Connection {
         let by_port = || {
             client.mapped_vhost(
                 "mqtt_port_to_vhost_mapping",
-                &client.peer()?.local.port().to_string(),
+                &client.login.peer()?.local.port().to_string(),
             )
         };
         Ok((
@@ -309,7 +312,8 @@ impl Connection {
                 };
                 let client_id = &self.sender.subscriptions.client_id;
                 self.client
-                    .announce_login(&connecting.vhost, Some(client_id));
+                    .login
+                    .announce(&connecting.vhost, Some(client_id));
                 self.client
                     .log_in(mechanism, credentials)
                     .map_err(refused)?;
@@ -339,7 +343,7 @@ impl Connection {
                 Stage::Claim
             }
             Stage::Claim => {
-                if !self.client.is_claiming() {
+                if !self.ownership.is_claiming(&self.client) {
                     self.client.await_metadata()?;
                     if self.arrival.is_abandoned() && self.is_probe(&connecting.claim) {
                         self.accept(false, &connecting.reply);
@@ -351,14 +355,14 @@ impl Connection {
                         self.check_resumption()?;
                     }
                 }
-                let at = self.client.claim_stored(&connecting.claim)?;
+                let at = self.ownership.claim(&mut self.client, &connecting.claim)?;
                 self.hold_until(at);
                 Stage::AwaitHandover
             }
             Stage::AwaitHandover => {
-                self.client.await_handover()?;
+                self.ownership.await_handover(&mut self.client)?;
                 let taken_over = || Reason::TakenOver.because(leveret_topology::SESSION_TAKEN_OVER);
-                let session = self.client.stored_session().ok_or_else(taken_over)?;
+                let session = stored_sessions::own_session(&self.client).ok_or_else(taken_over)?;
                 self.sender.progress = Progress::decode(&session.progress);
                 let is_resumed = session.is_resumed && self.resume_subscriptions(&session);
                 self.publishing.inherited = self.sender.progress.received.len();
@@ -376,7 +380,7 @@ impl Connection {
     fn is_probe(&self, claim: &Claim) -> bool {
         let is_missing = |queue: &Name| self.client.known_queue(queue).is_none();
         claim.will.is_none()
-            && self.client.any_stored_session().is_none()
+            && stored_sessions::any_session(&self.client).is_none()
             && claim.queues.iter().all(is_missing)
     }
 
@@ -392,7 +396,7 @@ impl Connection {
         let is_doubtful =
             arrival.unread_bytes.is_some() || arrival.is_late(self.client.polled_ms());
         ensure(
-            !(is_doubtful && self.client.is_overtaken(arrival.earliest_ms)),
+            !(is_doubtful && stored_sessions::is_overtaken(&self.client, arrival.earliest_ms)),
             Reason::ServerUnavailable,
             "another connection has taken the client id while this CONNECT waited",
         )
@@ -403,8 +407,8 @@ impl Connection {
     pub(super) fn drop_stuck_claim(&mut self) {
         if self.arrival.is_abandoned()
             && self.arrival.is_late(self.client.polled_ms())
-            && self.client.is_claiming()
-            && self.client.stored_session().is_none()
+            && self.ownership.is_claiming(&self.client)
+            && stored_sessions::own_session(&self.client).is_none()
         {
             self.fail(&Reason::ServerUnavailable.because(ABANDONED));
         }

@@ -18,8 +18,10 @@ use leveret_node::Reservation;
 use leveret_node::session::driver::{
     ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Reaction, Skimmed, Status,
 };
+use leveret_node::session::stored_sessions::Ownership;
 use leveret_node::session::{
     Channels, ClientSession, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
+    stored_sessions,
 };
 use leveret_storage::Location;
 
@@ -48,6 +50,7 @@ fn channel(channels: &mut Channels<SessionChannel>) -> Result<&mut SessionChanne
 pub struct Connection {
     client: ClientSession,
     channels: [Option<Box<SessionChannel>>; 2],
+    ownership: Ownership,
     settings: Arc<Protocols>,
     is_web: bool,
     lifecycle: Lifecycle,
@@ -86,6 +89,7 @@ impl Connection {
         Connection {
             client: ClientSession::new(sessions, "MQTT", peer),
             channels: [None, None],
+            ownership: Ownership::default(),
             is_web: protocol.is_web(),
             lifecycle: Lifecycle::Handshake,
             arrival: Arrival::default(),
@@ -139,7 +143,7 @@ impl Connection {
             return Ok(Parsed::Blocked);
         }
         if is_open && size >= RESERVED_BYTES_MIN && self.reservation.is_none() {
-            self.reservation = self.client.admit_body(size as u64, true);
+            self.reservation = self.client.flow.admit_body(size as u64, true);
             if self.reservation.is_none() {
                 return Ok(Parsed::Deferred);
             }
@@ -161,7 +165,8 @@ impl Connection {
     /// Whether the packet with this first byte must wait for the end of an alarm.
     #[inline]
     fn is_blocked(&self, first: u8) -> bool {
-        first & 0xf0 == packet::PUBLISH && self.client.blocks_publish(self.reservation.as_ref())
+        first & 0xf0 == packet::PUBLISH
+            && self.client.flow.blocks_publish(self.reservation.as_ref())
     }
 
     #[inline]
@@ -197,7 +202,7 @@ impl Connection {
                     "DISCONNECT cannot prolong a session that ends with it",
                 )?;
                 let expiry_s = expiry_s.map(|asked_s| self.granted_expiry_s(asked_s));
-                self.client.set_goodbye(drops_will, expiry_s);
+                self.ownership.set_goodbye(drops_will, expiry_s);
                 self.plan_notes();
                 self.plan([Step::ReleaseChannel, Step::Leave]);
                 self.lifecycle = Lifecycle::Finishing;
@@ -259,7 +264,7 @@ impl Connection {
     }
 
     fn check_claim(&self) -> Result<(), Failure> {
-        let is_held = self.client.stored_session().is_some();
+        let is_held = stored_sessions::own_session(&self.client).is_some();
         ensure(
             is_held,
             Reason::TakenOver,
@@ -446,7 +451,8 @@ impl ClientProtocol for Connection {
         } = &mut self.sender;
         if self
             .client
-            .take_lost_deliveries(output.has_first_deliveries() || deliveries.has_leased())
+            .deliveries
+            .take_lost(output.has_first_deliveries() || deliveries.has_leased())
         {
             deliveries.mark_redelivered();
             output.mark_first_deliveries(|packet| {
@@ -463,7 +469,7 @@ impl ClientProtocol for Connection {
             self.sender.output.discard();
         }
         self.client.flush(generations(&self.channels));
-        self.client.release(&mut self.channels);
+        self.ownership.release(&mut self.client, &mut self.channels);
         (
             self.steps,
             self.publishing,

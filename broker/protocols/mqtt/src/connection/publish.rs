@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use leveret_node::session;
-use leveret_node::session::Ending;
+use leveret_node::session::{Ending, stored_sessions};
 use leveret_topology::{Name, RetainedLimits, StoredMessage};
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -116,7 +116,7 @@ impl Connection {
     /// if it clears its topic.
     #[cold]
     pub(super) fn is_exempt(&mut self, first: u8, bytes: &[u8], body: Range<usize>) -> bool {
-        if !self.client.has_exemptions() || body.end > EXEMPT_BYTES_MAX {
+        if !self.client.flow.has_exemptions() || body.end > EXEMPT_BYTES_MAX {
             return false;
         }
         let Some(body) = bytes.get(body) else {
@@ -136,9 +136,10 @@ impl Connection {
         if publish.retain && !publish.payload.is_empty() {
             return false;
         }
-        publish.retain && self.client.is_retained(&String::from_utf8_lossy(&key))
+        publish.retain && stored_sessions::is_retained(&self.client, &String::from_utf8_lossy(&key))
             || self
                 .client
+                .flow
                 .is_exempt(settings.exchange.as_bytes(), &key, None)
     }
 
@@ -281,10 +282,11 @@ impl Connection {
             Reason::PacketTooLarge,
             "a retained message exceeds 16 MiB",
         )?;
-        if let Err(fault) = self
-            .client
-            .check_message(&self.settings.mqtt.exchange, &incoming.message)
-        {
+        if let Err(fault) = stored_sessions::check_message(
+            &mut self.client,
+            &self.settings.mqtt.exchange,
+            &incoming.message,
+        ) {
             (incoming.answer, incoming.retain) = (Some(self.tolerate(fault.into())?), false);
         }
         let (is_v5, progress, receipt) = (
@@ -309,7 +311,8 @@ impl Connection {
                 // store may have been full. Later resends to that topic then follow it.
                 let (key, again) = (&incoming.message.key, &mut self.publishing.retained_again);
                 incoming.retain = incoming.retain
-                    && (again.contains(&note::hash(key)) || !self.client.is_retained(key));
+                    && (again.contains(&note::hash(key))
+                        || !stored_sessions::is_retained(&self.client, key));
                 again.extend(incoming.retain.then(|| note::hash(key)));
             }
             None => {
@@ -369,9 +372,10 @@ impl Connection {
         progress: Option<&[u64]>,
         retained: &[StoredMessage],
     ) -> Result<(), Failure> {
+        let limits = self.retained_limits();
         let (at, may_lack) = self
-            .client
-            .save_stored(progress, retained, self.retained_limits())?;
+            .ownership
+            .save(&mut self.client, progress, retained, limits)?;
         self.hold_until(at);
         self.is_saving = false;
         if may_lack
@@ -403,7 +407,7 @@ impl Connection {
         let mut replaced = FxHashSet::default();
         for incoming in staged.iter_mut().rev().filter(|incoming| incoming.retain) {
             let message = &incoming.message;
-            if message.body.is_empty() || self.client.has_retained(message) {
+            if message.body.is_empty() || stored_sessions::has_retained(&self.client, message) {
                 replaced.insert(message.key.clone());
             }
             incoming.is_refused = !replaced.contains(&message.key);
@@ -439,7 +443,7 @@ impl Connection {
                 vhost = self.client.principal().vhost.as_str(),
                 user = self.client.principal().user.as_str(),
                 client_id = self.client.principal().client_id.as_deref(),
-                queues = ?self.client.full_queue_names(),
+                queues = ?self.client.publisher.full_queue_names(),
                 "withheld the acknowledgement of an MQTT message, because a queue or the store of \
                  retained messages is full; the publisher may stall until it reconnects. Consume \
                  or delete the full queue, or raise its limit"

@@ -2,7 +2,8 @@
 //! whether the session is still whole.
 
 use leveret_amqp_codec::FieldTable;
-use leveret_node::session::Claim;
+use leveret_node::session::stored_sessions;
+use leveret_node::session::stored_sessions::Claim;
 use leveret_topology::{Name, StoredSession};
 
 use super::Connection;
@@ -17,7 +18,7 @@ use crate::topic::{self, Filter};
 impl Connection {
     /// Checks, before the claim, that the steps of [`Self::resume_subscriptions`] are allowed.
     pub(super) fn check_resumption(&mut self) -> Result<(), Failure> {
-        let session = self.client.any_stored_session();
+        let session = stored_sessions::any_session(&self.client);
         if session.as_ref().is_some_and(|it| it.expiry_s == 0) {
             // The claim ends this session.
             return Ok(());
@@ -178,9 +179,11 @@ impl Connection {
         let Some(text) = self.new_note(index) else {
             return Ok(());
         };
-        let stored = self
-            .client
-            .set_stored_queue(&self.subscribing.queues[index], Some(&text));
+        let stored = stored_sessions::set_queue(
+            &mut self.client,
+            &self.subscribing.queues[index],
+            Some(&text),
+        );
         match stored.map_err(Failure::from) {
             Ok(at) => self.hold_until(at),
             // The subscriptions work without the note.

@@ -1,7 +1,7 @@
 //! Runs the work of packets that need several requests, or a commit of the metadata.
 
 use leveret_node::session::driver::ClientProtocol;
-use leveret_node::session::generations;
+use leveret_node::session::{generations, stored_sessions};
 use leveret_storage::Location;
 use leveret_topology::{Name, StoredMessage};
 
@@ -112,7 +112,7 @@ impl Connection {
             Step::Route(incoming) => self.route_staged(incoming)?,
             Step::Subscription(change) => return self.change_subscription(change),
             Step::Cancelled(queue, since_ms) => {
-                self.client.await_deletion(queue, *since_ms)?;
+                stored_sessions::await_deletion(&mut self.client, queue, *since_ms)?;
                 self.check_claim()?;
                 return Err(
                     Reason::AdministrativeAction.because("the queue of a subscription was deleted")
@@ -124,7 +124,7 @@ impl Connection {
                 channel(&mut self.channels)?.release(&mut self.client);
             }
             Step::Leave => {
-                let at = self.client.leave_stored()?;
+                let at = self.ownership.leave(&mut self.client)?;
                 self.hold_until(at);
                 self.client.end_request();
                 self.terminate();

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use leveret_amqp_codec::{FieldTable, PropertiesRef};
-use leveret_node::session::{BindingSpec, Lifecycle, QueueSpec, Subscribe};
+use leveret_node::session::{BindingSpec, Lifecycle, QueueSpec, Subscribe, stored_sessions};
 use leveret_queue::NewMessage;
 use leveret_topology::{Destination, Name, setting};
 use rustc_hash::FxHashSet;
@@ -217,7 +217,7 @@ impl Connection {
             Change::Plan => self.plan_commit(),
             Change::Commit(commit) => return self.continue_commit(commit),
             Change::Unshare(queue) => {
-                let at = self.client.set_stored_queue(queue, None)?;
+                let at = stored_sessions::set_queue(&mut self.client, queue, None)?;
                 self.hold_until(at);
             }
             Change::Note(index) => self.store_note(*index)?,
@@ -421,15 +421,18 @@ impl Connection {
         // A resumed session only repeats a replay that went past the queue.
         let skips_queue = limits != Some([None; 3])
             || self.lifecycle == Lifecycle::Handshake
-            || self.client.is_above_max_bytes();
+            || self.client.flow.is_above_max_bytes();
         if self.client.is_in_flight_full() {
             return Ok(Ran::Paused);
         }
         let found = match topic::wildcard_prefix(key) {
-            Some(prefix) => self
-                .client
-                .retained(prefix, after.as_deref(), REPLAY_MESSAGES_MAX + 1),
-            None => self.client.retained(key, None, 1),
+            Some(prefix) => stored_sessions::retained(
+                &self.client,
+                prefix,
+                after.as_deref(),
+                REPLAY_MESSAGES_MAX + 1,
+            ),
+            None => stored_sessions::retained(&self.client, key, None, 1),
         };
         let now_ms = self.client.queue_time_ms();
         for (count, retained) in found.iter().enumerate() {

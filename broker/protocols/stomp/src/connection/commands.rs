@@ -97,7 +97,7 @@ impl Connection {
             let (exchange, key) = (to.exchange.as_bytes(), to.key.as_bytes());
             !declares
                 && frame.get("transaction").is_none()
-                && self.client.is_exempt(exchange, key, None)
+                && self.client.flow.is_exempt(exchange, key, None)
         })
     }
 

@@ -85,7 +85,7 @@ impl Connection {
         self.writer.version = version(frame)?;
         self.writer.mode = Compatibility::of_version(self.client.rabbitmq_version());
         self.heartbeats = heartbeats(frame)?;
-        self.client.set_protocol(protocol_name(&self.writer));
+        self.client.login.set_protocol(protocol_name(&self.writer));
         let header = |name| match self.writer.version {
             Version::V1_0 => frame.get(name).map(<[u8]>::trim_ascii_start),
             _ => frame.get(name),
@@ -119,6 +119,7 @@ impl Connection {
     pub(super) fn log_in(&mut self, login: Option<&(String, Vec<u8>)>, vhost: &str) -> Result {
         let has_certificate = self
             .client
+            .login
             .peer()
             .is_some_and(|it| it.certificate_name.is_some());
         let (mechanism, credentials) = match login.cloned() {
@@ -130,7 +131,7 @@ impl Connection {
         };
         // As in RabbitMQ, a login with a certificate names no virtual host.
         if !matches!(credentials, Credentials::Certificate) {
-            self.client.announce_login(vhost, None);
+            self.client.login.announce(vhost, None);
         }
         self.client.log_in(mechanism, credentials).map_err(|fault| {
             let user =

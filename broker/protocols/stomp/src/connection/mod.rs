@@ -123,7 +123,7 @@ impl Connection {
     fn hold_body(&mut self) -> Option<Parsed> {
         let frame = self.incoming.as_ref()?;
         if frame.command == "SEND"
-            && self.client.blocks_publish(self.reservation.as_ref())
+            && self.client.flow.blocks_publish(self.reservation.as_ref())
             && !self.is_exempt(frame)
         {
             return Some(Parsed::Blocked);
@@ -131,7 +131,7 @@ impl Connection {
         let is_large = frame.content_length.unwrap_or(frame.body.len()) >= RESERVED_BYTES_MIN;
         if is_large && self.reservation.is_none() {
             let size = frame.content_length.unwrap_or(frame.body_bytes_max);
-            self.reservation = self.client.admit_body(size as u64, true);
+            self.reservation = self.client.flow.admit_body(size as u64, true);
         }
         (is_large && self.reservation.is_none()).then_some(Parsed::Deferred)
     }

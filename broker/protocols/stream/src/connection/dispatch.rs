@@ -141,7 +141,7 @@ impl Connection {
             Error::Routine(code) | Error::Fatal(code, _) => *code,
             Error::Refused(fault) => code_of(fault),
         };
-        self.client.count_stream_error(code.0);
+        self.streams.count_error(code.0);
         // Clients find out with any command whether a stream exists. An outage has its own log line.
         if let Error::Refused(fault) = error
             && fault.code != ReplyCode::NotFound

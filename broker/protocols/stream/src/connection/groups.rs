@@ -2,7 +2,7 @@
 //! change to its client as a ConsumerUpdate. A subscription has one unanswered update at most.
 
 use leveret_node::session::generations;
-use leveret_node::streams::{GroupMember, OffsetSpec};
+use leveret_node::streams::{GroupMember, OffsetSpec, read_metadata};
 use leveret_queue::GroupRole;
 use leveret_stream_codec::ServerFrame;
 
@@ -29,7 +29,7 @@ impl Connection {
         };
         let partition = match properties.get("super-stream") {
             None => None,
-            Some(super_stream) => self.client.read_metadata(|view| {
+            Some(super_stream) => read_metadata(&mut self.client, |view| {
                 let partitions = view
                     .topology
                     .partitions_of(view.vhost, super_stream)

@@ -62,7 +62,7 @@ pub(super) struct Handshake {
 }
 
 pub(super) fn initial_frame_max(client: &ClientSession) -> usize {
-    let default = if client.accepts_tokens() {
+    let default = if client.login.accepts_tokens() {
         TOKEN_FRAME_BYTES
     } else {
         INITIAL_FRAME_BYTES
@@ -131,7 +131,7 @@ impl Connection {
 
     fn mechanisms(&self) -> impl Iterator<Item = &'static str> {
         let configured = &self.client.config().access.mechanisms;
-        let offers_external = self.client.peer().is_some_and(|peer| peer.tls)
+        let offers_external = self.client.login.peer().is_some_and(|peer| peer.tls)
             && (self.settings().ssl_cert_login || configured.contains(&Mechanism::External));
         let with_secret = configured
             .iter()
@@ -140,7 +140,7 @@ impl Connection {
         with_secret
             .chain(offers_external.then_some(Mechanism::External))
             .map(Mechanism::name)
-            .chain(self.client.allows_anonymous().then_some(ANONYMOUS))
+            .chain(self.client.login.allows_anonymous().then_some(ANONYMOUS))
     }
 
     fn log_in(&mut self, wanted: &str, data: &[u8]) -> Result<ResponseBody> {
@@ -152,7 +152,7 @@ impl Connection {
         let code = match &credentials {
             Credentials::Malformed => Code::SASL_ERROR,
             Credentials::Secret(user, secret)
-                if self.client.check_locality(user, secret).is_err() =>
+                if self.client.login.check_locality(user, secret).is_err() =>
             {
                 Code::AUTHENTICATION_FAILURE_LOOPBACK
             }
@@ -210,7 +210,7 @@ impl Connection {
         }
         let mut channel = self.client.open_channel(CHANNEL)?;
         channel.select_confirms()?;
-        self.client.confirm_by_group();
+        self.client.publisher.confirm_by_group();
         self.channels = [None, Some(Box::new(channel))];
         self.handshake.client_properties = Value::Null;
         let bound = (self.client.body_bytes_max() + FRAME_EXCESS_BYTES) as usize;

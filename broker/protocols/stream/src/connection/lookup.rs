@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use leveret_amqp_codec::ReplyCode;
-use leveret_node::MetadataView;
 use leveret_node::session::Fault;
+use leveret_node::streams::{
+    MetadataView, publisher_sequence, read_metadata, resolve_offset, stored_offset, stream_stats,
+};
 use leveret_stream_codec::{Code, Request, ResponseBody};
 use leveret_topology::{
     Budget, NoAttributes, Publication, QueueInfo, QueueType, Refusal, Resource, Routing,
@@ -57,22 +59,19 @@ impl Connection {
         Ok(match request {
             Request::Metadata { streams } => self.metadata(streams)?,
             Request::QueryPublisherSequence { reference, stream } => {
-                let sequence = client
-                    .publisher_sequence(stream, reference)
-                    .or_else(none_if_invalid)?;
+                let sequence =
+                    publisher_sequence(client, stream, reference).or_else(none_if_invalid)?;
                 ResponseBody::Number(sequence.unwrap_or(0))
             }
             Request::QueryOffset { reference, stream } => {
-                let offset = client
-                    .stored_offset(stream, reference)
-                    .or_else(none_if_invalid)?;
+                let offset = stored_offset(client, stream, reference).or_else(none_if_invalid)?;
                 ResponseBody::Number(offset.ok_or(Error::Routine(Code::NO_OFFSET))?)
             }
             Request::ResolveOffsetSpec { stream, start, .. } => {
-                ResponseBody::Number(client.resolve_offset(stream, start_of(start))?)
+                ResponseBody::Number(resolve_offset(client, stream, start_of(start))?)
             }
             Request::StreamStats { stream } => {
-                let stats = client.stream_stats(stream)?;
+                let stats = stream_stats(client, stream)?;
                 // A chunk can start at any message.
                 let offsets = [
                     ("committed_chunk_id", stats.last),
@@ -87,7 +86,7 @@ impl Connection {
                     .map(|(name, offset)| (name.to_owned(), offset.map_or(-1, u64::cast_signed)));
                 ResponseBody::Stats(fields.collect())
             }
-            Request::Partitions { super_stream } => client.read_metadata(|view| {
+            Request::Partitions { super_stream } => read_metadata(client, |view| {
                 view.check_lookup(Resource::exchange(view.vhost, super_stream))?;
                 let partitions = view.topology.partitions_of(view.vhost, super_stream)?;
                 stream_names(&partitions, |stream| view.check_lookup(stream))
@@ -95,7 +94,7 @@ impl Connection {
             Request::Route {
                 routing_key,
                 super_stream,
-            } => client.read_metadata(|view| {
+            } => read_metadata(client, |view| {
                 view.check_route(Resource::exchange(view.vhost, super_stream))?;
                 let message = Publication {
                     routing_keys: &[routing_key.as_bytes()],

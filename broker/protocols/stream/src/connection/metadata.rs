@@ -3,7 +3,7 @@
 //! Every node serves every stream. This node therefore stands in for a node whose address it does
 //! not know or the client may not reach, and for the leader during an election.
 
-use leveret_node::streams::{StreamAddress, StreamLocator, StreamNodes};
+use leveret_node::streams::{StreamAddress, StreamLocator, StreamNodes, read_metadata};
 use leveret_stream_codec::{Broker, Code, ResponseBody, StreamMetadata};
 use leveret_topology::Resource;
 
@@ -34,7 +34,7 @@ impl Connection {
     pub(super) fn metadata(&mut self, mut names: Vec<&str>) -> Result<ResponseBody> {
         names.sort_unstable();
         names.dedup();
-        let found = self.client.read_metadata(|view| {
+        let found = read_metadata(&mut self.client, |view| {
             let find = |name: &&str| {
                 let is_visible = view.check_lookup(Resource::queue(view.vhost, name));
                 is_visible.or(Err(Code::ACCESS_REFUSED))?;

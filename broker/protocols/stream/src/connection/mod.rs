@@ -27,6 +27,7 @@ use leveret_node::session::{
     ClientSession, Ending, Heartbeats, Lifecycle, Peer, Refused, SessionChannel, Sessions,
     generations,
 };
+use leveret_node::streams::StreamMonitor;
 use leveret_storage::Location;
 use leveret_stream_codec::{ClientFrame, Code, Key, Publish, SIZE_BYTES, ServerFrame, next_frame};
 use leveret_topology::QueueInfo;
@@ -69,8 +70,7 @@ pub struct Connection {
     next_subscription: u8,
     /// The correlation id of the broker's latest request.
     last_correlation: u32,
-    /// The version of the metadata at which all streams in use existed.
-    checked_version: Option<u64>,
+    streams: StreamMonitor,
 }
 
 /// How far a frame has been handled.
@@ -113,7 +113,7 @@ impl Connection {
             published_bytes: 0,
             next_subscription: 0,
             last_correlation: 0,
-            checked_version: None,
+            streams: StreamMonitor::new(sessions),
         }
     }
 
@@ -138,14 +138,14 @@ impl Connection {
             .as_ref()
             .filter(|_| !self.frame.has_batches);
         if Key(u16::from_be_bytes(*key)) == Key::PUBLISH
-            && (self.client.blocks_publish(arriving) || self.is_abandoned(input))
+            && (self.client.flow.blocks_publish(arriving) || self.is_abandoned(input))
         {
             self.client.end_request();
             self.frame.is_repeated = false;
             return Some(Parsed::Blocked);
         }
         if size >= RESERVED_BYTES_MIN && input.len() < size && self.frame.reservation.is_none() {
-            self.frame.reservation = self.client.admit_body(size as u64, true);
+            self.frame.reservation = self.client.flow.admit_body(size as u64, true);
             return self.frame.reservation.is_none().then_some(Parsed::Deferred);
         }
         None
@@ -154,8 +154,8 @@ impl Connection {
     /// Whether this frame of a named publisher is left behind in an alarm. That publisher may have
     /// continued on another node, where the stream would take its new messages for duplicates.
     fn is_abandoned(&self, publish: &[u8]) -> bool {
-        self.client.has_hung_up()
-            && self.client.alarm().is_some()
+        self.client.flow.has_hung_up()
+            && self.client.flow.alarm().is_some()
             && (publish.get(PUBLISHER_AT))
                 .and_then(|id| self.publishers.get(id))
                 .is_some_and(publish::Publisher::is_named)
@@ -171,15 +171,8 @@ impl Connection {
         )
     }
 
-    /// Starts to follow the deletion of a stream, which may have happened already.
-    fn watch(&mut self, stream: &QueueInfo) {
-        self.client.watch_stream(stream);
-        self.checked_version = None;
-    }
-
     fn end_deleted_streams(&mut self) {
-        let version = self.client.metadata_version();
-        if self.checked_version.replace(version) != Some(version) {
+        if self.streams.take_metadata_change() {
             let deleted = self
                 .used_streams()
                 .filter(|stream| self.client.is_deleted(stream));
@@ -210,7 +203,7 @@ impl Connection {
             self.remove_subscription(id);
         }
         let code = Code::STREAM_NOT_AVAILABLE;
-        self.client.count_stream_error(code.0);
+        self.streams.count_error(code.0);
         self.writer
             .send(&ServerFrame::MetadataUpdate { code, stream });
     }
@@ -224,7 +217,7 @@ impl Connection {
 
     /// Ends the connection with a Close frame. A client that has not logged in gets none.
     fn close_with(&mut self, code: Code, reason: &str) {
-        self.client.count_stream_error(code.0);
+        self.streams.count_error(code.0);
         if self.lifecycle == Lifecycle::Open {
             let correlation = self.last_correlation.wrapping_add(1);
             self.writer.send(&ServerFrame::Close {

@@ -246,7 +246,7 @@ impl Connection {
         let stream = planned.or(frame.subjects.stream.as_ref());
         let is_hopeless = frame.ticks >= TIMEOUT_TICKS
             || frame.wait == Wait::Leader
-                && stream.is_some_and(|name| self.client.is_stream_unavailable(name));
+                && stream.is_some_and(|name| self.streams.is_unavailable(&self.client, name));
         if is_hopeless {
             frame.progress.is_given_up = true;
             frame.request.give_up();

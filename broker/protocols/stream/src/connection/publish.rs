@@ -34,7 +34,7 @@ impl Publisher {
 
 impl Connection {
     pub(super) fn declare_publisher(&mut self, id: u8, reference: &str, stream: &str) -> Result {
-        if let Some(alarm) = self.client.alarm() {
+        if let Some(alarm) = self.client.flow.alarm() {
             return Err(Error::precondition(format!(
                 "cannot declare a publisher during an alarm: {alarm}"
             )));
@@ -56,11 +56,11 @@ impl Connection {
         }
         self.writer.forget_publisher(id);
         self.outages.ended_publishers.remove(&id);
-        self.watch(session.stream());
+        self.streams.watch(&self.client, session.stream());
         let publisher = Publisher {
             listed: self
-                .client
-                .list_stream_publisher(id, session.stream(), reference),
+                .streams
+                .list_publisher(&self.client, id, session.stream(), reference),
             reference: reference.into(),
             session,
         };

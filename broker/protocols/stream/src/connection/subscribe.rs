@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leveret_amqp10_codec::StreamFilter;
 use leveret_node::session::SessionChannel;
-use leveret_node::streams::{OffsetSpec, StreamReader};
+use leveret_node::streams::{OffsetSpec, StreamReader, read_metadata};
 use leveret_stream_codec::{self as codec, Code, ServerFrame};
 use leveret_topology::Permission;
 
@@ -57,7 +57,7 @@ impl Connection {
         given: &[(&str, &str)],
     ) -> Result {
         // The client may have renewed its login while this request was parked.
-        self.client.read_metadata(|view| {
+        read_metadata(&mut self.client, |view| {
             view.check(stream, Permission::Read)?;
             expect_stream(view, stream)
         })?;
@@ -93,13 +93,13 @@ impl Connection {
             let reader = self.open_reader(id, stream, start)?;
             (Arc::clone(reader.stream()), Some(reader), None)
         };
-        self.watch(&stream);
+        self.streams.watch(&self.client, &stream);
         let mut subscription = Subscription {
             id,
             filter: filter_of(&properties),
             listed: self
-                .client
-                .list_stream_subscription(id, &stream, properties),
+                .streams
+                .list_subscription(&self.client, id, &stream, properties),
             stream,
             reader: None,
             member,

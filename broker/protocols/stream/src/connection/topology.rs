@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use leveret_amqp_codec::FieldTable;
 use leveret_node::session::{ClientSession, Fault, QueueSpec};
-use leveret_node::streams::SuspendedRequest;
+use leveret_node::streams::{
+    SuspendedRequest, declare_partition, declare_super_stream, read_metadata,
+};
 use leveret_storage::Location;
 use leveret_stream_codec::Code;
 use leveret_topology::{Destination, Name, Permission, SuperStream, stream_arguments, stream_name};
@@ -69,13 +71,13 @@ impl Plan {
                 }
             }
             Step::DeclarePartition(new, order) => {
-                let (is_new, record) = client.declare_partition(&new, order)?;
+                let (is_new, record) = declare_partition(client, &new, order)?;
                 self.created
                     .extend(is_new.then(|| new.streams[order].name.clone()));
                 Ok(record)
             }
             Step::DeclareSuperStream(new) => {
-                let (is_new, record) = client.declare_super_stream(&new)?;
+                let (is_new, record) = declare_super_stream(client, &new)?;
                 if !is_new {
                     self.outcome = Err(Error::Routine(Code::STREAM_ALREADY_EXISTS));
                 }
@@ -91,7 +93,7 @@ impl Plan {
     /// Replaces the steps by the deletion of the created partitions that no other client uses.
     fn undo(&mut self, client: &mut ClientSession) {
         let created = std::mem::take(&mut self.created);
-        let steps = client.read_metadata(|view| {
+        let steps = read_metadata(client, |view| {
             let vhost = view.topology.expect_vhost(view.vhost)?;
             let unbound = created
                 .into_iter()
@@ -121,11 +123,12 @@ impl Connection {
 
     pub(super) fn delete(&mut self, stream: &str) -> Result {
         // The deletion itself refuses a missing permission, so that the audit trail records it.
-        self.client
-            .read_metadata(|view| match view.check(stream, Permission::Configure) {
+        read_metadata(&mut self.client, |view| {
+            match view.check(stream, Permission::Configure) {
                 Ok(()) => expect_stream(view, stream),
                 Err(refusal) => expect_stream(view, stream).or(Err(refusal)),
-            })?;
+            }
+        })?;
         self.start_plan(
             vec![Step::DeleteStream {
                 name: stream.into(),
@@ -147,9 +150,9 @@ impl Connection {
             self.settings().partitions_max,
         );
         let new = SuperStream::new(vhost, name, (streams, keys), arguments, limit)?;
-        let existing = self
-            .client
-            .read_metadata(|view| new.check_create(view.topology, Some(view.actor)))?;
+        let existing = read_metadata(&mut self.client, |view| {
+            new.check_create(view.topology, Some(view.actor))
+        })?;
         if existing.is_some() {
             return Err(Error::Routine(Code::STREAM_ALREADY_EXISTS));
         }
@@ -162,7 +165,7 @@ impl Connection {
     }
 
     pub(super) fn delete_super_stream(&mut self, name: &str) -> Result {
-        let streams = self.client.read_metadata(|view| {
+        let streams = read_metadata(&mut self.client, |view| {
             SuperStream::check_delete(view.topology, Some(view.actor), view.vhost, name)
         })?;
         let steps = streams.iter().map(|stream| Step::DeleteStream {

@@ -52,7 +52,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
     #[cold]
     fn admit_rest(&mut self) -> bool {
         let is_open = self.connection.lifecycle() == Lifecycle::Open;
-        if !is_open || self.connection.client().has_hung_up() {
+        if !is_open || self.connection.client().flow.has_hung_up() {
             self.drop_rest();
             return false;
         }

@@ -26,7 +26,7 @@ impl ClientSession {
     /// # Errors
     /// 406 if the queue has `key-concurrency`.
     pub fn check_automatic_acks(&self, queue: &str) -> Result<(), Fault> {
-        let is_rerun = self.asked.was_asked(Question::Attach);
+        let is_rerun = self.request.asked.was_asked(Question::Attach);
         let queue = self.known_queue(queue).filter(|_| !is_rerun);
         queue.and_then(|it| refusal(self, &it)).map_or(Ok(()), Err)
     }

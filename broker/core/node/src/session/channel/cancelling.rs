@@ -91,14 +91,14 @@ impl SessionChannel {
         }
         let (withheld, answered): (Vec<_>, Vec<_>) = answered
             .into_iter()
-            .partition(|(index, _)| client.withheld.has(self.handle_of(*index)));
+            .partition(|(index, _)| client.deliveries.withheld.has(self.handle_of(*index)));
         self.consumers.cancelling.extend(withheld);
         client.checks.is_cancelling |= !self.consumers.cancelling.is_empty();
         if !answered.is_empty() {
             client.outbox.wake();
         }
         let finish = |(index, it): (u32, Cancelling)| {
-            client.forget_cancelled(self.handle_of(index));
+            client.deliveries.forget_cancelled(self.handle_of(index));
             (self.handle_of(index), it.reason)
         };
         answered.into_iter().map(finish).collect()

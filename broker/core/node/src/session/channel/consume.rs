@@ -7,7 +7,7 @@ use leveret_amqp_codec::field_table::{decode_table, encode_table_body};
 use leveret_amqp_codec::properties::PropertiesEdit;
 use leveret_amqp_codec::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, Limiter, Link};
-use leveret_topology::{Name, QueueInfo, Refusal};
+use leveret_topology::{Name, Refusal};
 use rustc_hash::FxHashMap;
 
 use super::cancelling::Cancelling;
@@ -18,7 +18,7 @@ use crate::clients::outbox::ConsumerCheck;
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::streams::attach_member;
 use crate::queues::subscription::{self, Subscription};
-use crate::session::publish::routing::queue_to_consume;
+use crate::session::login::permissions::queue_to_consume;
 use crate::session::streams::{Inbox, check_stream};
 use crate::session::{ClientSession, Encoder, Fault};
 
@@ -300,7 +300,7 @@ impl SessionChannel {
         if let Ok(Answer::Ended) = attached {
             // The queue is gone and may have been redeclared. Start over; this repeats until the
             // local metadata shows the deletion.
-            client.asked.clear();
+            client.request.asked.clear();
             return self.attach(client, request, credit, inbox);
         }
         let Some(slot) = slot_of(attached?)? else {
@@ -332,7 +332,7 @@ impl SessionChannel {
         if (1..=ARGUMENTS_BYTES_MAX).contains(&arguments.len()) {
             self.consumers.arguments.insert(index, arguments.into());
         }
-        client.note_reader(&queue);
+        client.deliveries.note_reader(&queue, client.id);
         if is_automatic && automatic_acks::refusal(client, &queue).is_some() {
             // The policy arrived while the consumer was attaching.
             client.outbox.request_consumer_check(ConsumerCheck::All);
@@ -368,7 +368,9 @@ impl SessionChannel {
             && let Some(consumer) = self.consumers.get(index)
         {
             let now_ms = client.now_ms;
-            if !client.confirms.is_empty() && !client.asked.was_asked(Question::Cancel) {
+            if !client.publisher.confirms.is_empty()
+                && !client.request.asked.was_asked(Question::Cancel)
+            {
                 // The leader answers after the connection's publishes, which the consumer may get.
                 client.ask(Question::Counts, |parts, reply| {
                     parts
@@ -385,13 +387,13 @@ impl SessionChannel {
                 consumer.subscription.queue.group,
             );
             self.drain_deliveries(client, out);
-            while client.withheld.has(self.handle_of(index)) {
+            while client.deliveries.withheld.has(self.handle_of(index)) {
                 let group = client.parts.queues.group_of(queue, known);
                 client.await_lease(group)?;
-                client.recall_withheld();
+                client.deliveries.recall_withheld();
                 self.drain_deliveries(client, out);
             }
-            client.forget_cancelled(self.handle_of(index));
+            client.deliveries.forget_cancelled(self.handle_of(index));
             if let Some(consumer) = self.consumers.remove(index) {
                 consumer.emit_deleted(client, self.number);
             }
@@ -409,7 +411,9 @@ impl SessionChannel {
     ) -> bool {
         self.consumers.get(index).is_some_and(|consumer| {
             let deleted = (!consumer.cancels_on_failover).then_some(consumer.subscription.queue.id);
-            client.withholds_cancellation(self.handle_of(index), deleted)
+            client
+                .deliveries
+                .withholds_cancellation(self.handle_of(index), deleted)
         })
     }
 
@@ -427,19 +431,6 @@ impl SessionChannel {
             subscription::set_limiter(&client.parts.queues, &consumer.subscription, &limiter);
         }
         self.limiter = Some(limiter);
-    }
-}
-
-impl ClientSession {
-    /// Records that the connection reads from `queue`, for its listing and its policy changes.
-    pub(super) fn note_reader(&mut self, queue: &QueueInfo) {
-        if self.last_read_queue.replace(queue.id.0) != Some(queue.id.0) {
-            self.base
-                .connections()
-                .readers
-                .lock()
-                .add(queue.id.0, self.id);
-        }
     }
 }
 

@@ -81,7 +81,7 @@ impl Credit {
             budget.spend(result.map_or(steps_max + 1, |(_, steps)| steps))?;
             Ok(result.is_some_and(|(is_match, _)| is_match))
         });
-        client.count_steps(budget.used());
+        client.flow.count_steps(budget.used());
         is_match.map(|is_match| !is_match)
     }
 
@@ -260,7 +260,9 @@ impl SessionChannel {
             group.mark_detached(own.queue.id.0, own.slot);
         }
         crate::queues::subscription::release(&client.parts.queues, own, unsent, client.now_ms);
-        client.forget_consumer(self.handle_of(index));
+        client
+            .deliveries
+            .forget_consumer(self.handle_of(index), client.now_ms);
         for (tag, _) in held {
             if let Some(unacked) = self.tags.take(tag).filter(|_| client.tap.is_some()) {
                 super::tap::settled(client, self.number, "returned", &unacked);

@@ -137,7 +137,7 @@ impl SessionChannel {
                 consumer: consumers.get(&holder).copied(),
                 // A blocked shovel or link would keep a further copy of a message at each requeue.
                 action: match queue {
-                    Some(queue) if !client.is_mover => {
+                    Some(queue) if !client.principal.is_mover => {
                         let mode = client.base.compatibility();
                         mode.timeout_action(&topology, queue).unwrap_or_default()
                     }

@@ -52,13 +52,15 @@ impl<'a> Prepared<'a> {
         if let Some(counted) = with_counts(&properties, queue, message, delivery.delivery_count) {
             properties = Cow::Owned(counted);
         }
-        if client.is_mover
+        if client.principal.is_mover
             && let Some(counted) = mover::count_move(client, queue, &properties)
         {
             properties = Cow::Owned(counted);
         }
         stamp(client, &mut properties);
-        client.earn_allowance(exchange.len() + routing_key.len() + properties.len() + body.len());
+        client
+            .flow
+            .earn_allowance(exchange.len() + routing_key.len() + properties.len() + body.len());
         Prepared {
             properties,
             redelivered: delivery.redelivered,
@@ -79,12 +81,12 @@ fn visible_properties<'a>(
     if message.amendment().is_some() {
         properties = amended_properties(message);
     }
-    if client.gets_hidden_keys
+    if client.deliveries.gets_hidden_keys
         && let Some(revealed) = mover::with_bcc(&properties)
     {
         properties = Cow::Owned(revealed);
     }
-    let plain = if client.gets_originals {
+    let plain = if client.deliveries.gets_originals {
         without_hidden_keys(&properties)
     } else {
         PropertiesRef::new(&properties).without_original()
@@ -129,7 +131,7 @@ impl SessionChannel {
             }
             Prepared::from_stream(client, delivery, content)
         } else {
-            if client.withholds(queue, *slot, delivery) {
+            if client.deliveries.withholds(queue, *slot, delivery) {
                 return;
             }
             // A session that loses a message marks the unsent deliveries of its connection.
@@ -169,9 +171,9 @@ impl SessionChannel {
             content: (exchange, routing_key, properties, body),
             message: &delivery.message,
         });
-        client.counts.delivered(consumer.no_ack, redelivered);
+        client.stats.counts.delivered(consumer.no_ack, redelivered);
         if self.flow.delivered(queue, consumer.no_ack, redelivered) {
-            client.changed_channels.push(self.number);
+            client.stats.changed_channels.push(self.number);
         }
         if let Some(calls) = &mut client.calls {
             calls.delivered(&queue.name, (exchange, routing_key, properties, body));
@@ -212,9 +214,10 @@ impl SessionChannel {
             count: 1,
         };
         client
+            .publisher
             .batch
             .settle(queue.group, queue.id.0, Settle::Ack, range);
-        client.has_filtered = true;
+        client.deliveries.has_filtered = true;
         self.refund_credit(index);
         if has_failed {
             self.fail_filter(client, index, stream::offset(delivery.seq));
@@ -231,12 +234,12 @@ impl SessionChannel {
     /// Encodes this channel's deliveries from the outbox now. Those of other channels stay queued,
     /// and so do those that wait for their lease.
     pub(super) fn drain_deliveries(&mut self, client: &mut ClientSession, out: &mut impl Encoder) {
-        client.take_outbox();
-        client.begin_deliveries();
+        client.deliveries.take_outbox();
+        client.deliveries.begin_run();
         let number = self.number;
         let mut rest = Vec::new();
         let mut bytes = 0;
-        for delivery in std::mem::take(&mut client.deliveries) {
+        for delivery in std::mem::take(&mut client.deliveries.pending) {
             let (channel, generation, index) = SessionChannel::split_handle(delivery.handle);
             if channel != number {
                 rest.push(delivery);
@@ -247,7 +250,7 @@ impl SessionChannel {
                 self.deliver(client, index, &delivery, out);
             }
         }
-        client.deliveries = rest;
-        client.return_credit(bytes);
+        client.deliveries.pending = rest;
+        client.deliveries.return_credit(bytes, client.now_ms);
     }
 }

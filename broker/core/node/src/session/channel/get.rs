@@ -13,7 +13,7 @@ use super::{Getter, SessionChannel, automatic_acks, stream};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::amended::with_counts;
 use crate::queues::subscription;
-use crate::session::publish::routing::queue_to_consume;
+use crate::session::login::permissions::queue_to_consume;
 use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
 
 /// Number of getters at which a channel starts to drop those of deleted queues.
@@ -55,8 +55,8 @@ impl SessionChannel {
         } else {
             None
         };
-        if !client.asked.was_asked(Question::Get) {
-            client.withheld.is_get_marked = false;
+        if !client.request.asked.was_asked(Question::Get) {
+            client.deliveries.withheld.is_get_marked = false;
         }
         let mut got = match client.ask(Question::Get, |parts, reply| {
             subscription::get(&parts.queues, &queue, holder, now_ms, reply)
@@ -65,7 +65,7 @@ impl SessionChannel {
             Answer::Ended => {
                 // The queue is gone and may have been redeclared. Start over, as for basic.consume.
                 self.fetching = None;
-                client.asked.clear();
+                client.request.asked.clear();
                 return self.get(client, name, no_ack, out);
             }
             other => return Err(Fault::unexpected_answer(&other)),
@@ -74,20 +74,20 @@ impl SessionChannel {
             client.await_lease(client.parts.queues.group_of_consumer(&queue, slot))?;
             if !client.still_holds(&queue, slot, got.number, no_ack) {
                 self.fetching = None;
-                client.asked.clear();
+                client.request.asked.clear();
                 return self.get(client, name, no_ack, out);
             }
-            got.redelivered |= client.withheld.is_get_marked;
+            got.redelivered |= client.deliveries.withheld.is_get_marked;
         }
         self.fetching = None;
-        client.note_reader(&queue);
+        client.deliveries.note_reader(&queue, client.id);
         let Some(got) = got else {
-            client.counts.get_empty();
+            client.stats.counts.get_empty();
             let first = self.flow.got_nothing(&queue);
             self.schedule_stats(client, first);
             return Ok(false);
         };
-        client.counts.got(no_ack, got.redelivered);
+        client.stats.counts.got(no_ack, got.redelivered);
         let first = self.flow.got(&queue, no_ack, got.redelivered);
         self.schedule_stats(client, first);
         let holder = holder.filter(|_| !no_ack);
@@ -102,7 +102,9 @@ impl SessionChannel {
             }),
         };
         let (exchange, routing_key, stored, body) = got.message.content();
-        client.earn_allowance(exchange.len() + routing_key.len() + stored.len() + body.len());
+        client
+            .flow
+            .earn_allowance(exchange.len() + routing_key.len() + stored.len() + body.len());
         let properties = &*crate::session::amended_properties(&got.message);
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
@@ -184,7 +186,7 @@ impl SessionChannel {
             },
         );
         if !no_ack {
-            client.note_reader(queue);
+            client.deliveries.note_reader(queue, client.id);
             self.watch(client, (queue.id.0, slot.key()), None);
         }
         Ok(Some(slot))

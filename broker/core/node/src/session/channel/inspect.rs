@@ -10,7 +10,7 @@ use super::SessionChannel;
 use crate::clients::connections::unacked::{UnackedDelivery, UnackedQuery};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::search::{Filter, Finder, Scan};
-use crate::session::publish::routing::queue_to_consume;
+use crate::session::login::permissions::queue_to_consume;
 use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
 
 /// A `basic.get` of this prefix and a queue's name returns that queue's next message, and leaves it.

@@ -46,5 +46,6 @@ pub(super) fn apply(base: &Base, properties: &[u8]) -> Option<Vec<u8>> {
 /// migration would store that time in the destination, so they get `None`.
 #[cold]
 pub(super) fn with_sent_time(client: &ClientSession, properties: &[u8]) -> Option<Vec<u8>> {
-    (!client.is_mover).then(|| with_header(properties, SENT_TIME, crate::wall_ms().cast_signed()))
+    (!client.principal.is_mover)
+        .then(|| with_header(properties, SENT_TIME, crate::wall_ms().cast_signed()))
 }

@@ -135,7 +135,7 @@ impl SessionChannel {
     #[inline]
     pub(super) fn schedule_stats(&self, client: &mut ClientSession, first: bool) {
         if first {
-            client.changed_channels.push(self.number);
+            client.stats.changed_channels.push(self.number);
         }
     }
 
@@ -268,7 +268,11 @@ impl SessionChannel {
     }
 
     fn release_consumers(&mut self, client: &mut ClientSession) {
-        let counters = client.counters.as_deref().unwrap_or(client.base.counters());
+        let counters = client
+            .stats
+            .counters
+            .as_deref()
+            .unwrap_or(client.base.counters());
         self.flow.flush_to(counters, client.now_ms);
         for reply_to in self.reply_to.drain(..) {
             client.parts.reply_routes.remove(reply_to.token());

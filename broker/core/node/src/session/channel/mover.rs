@@ -26,8 +26,9 @@ impl ClientSession {
 
     /// Gives a mover's deliveries the header `BCC`, if its user may see those keys.
     pub fn deliver_hidden_keys(&mut self) {
-        let has_tag = |tag| self.has_tag(tag);
-        self.gets_hidden_keys = self.carries_originals() || TRUSTED_TAGS.into_iter().any(has_tag);
+        let has_tag = |tag| self.login.has_tag(&self.principal.user, tag);
+        self.deliveries.gets_hidden_keys =
+            self.principal.carries_originals || TRUSTED_TAGS.into_iter().any(has_tag);
     }
 }
 
@@ -78,6 +79,7 @@ pub(super) fn origin(
     properties: &[u8],
 ) -> Result<Option<[Vec<u8>; 3]>, Fault> {
     let Some(origin) = client
+        .principal
         .is_migration
         .then(|| split_origin(properties))
         .flatten()

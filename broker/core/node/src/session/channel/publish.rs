@@ -15,7 +15,7 @@ use crate::queues::routing_keys::hide_bcc;
 use crate::session::consume::originals;
 use crate::session::publish::routing::Validity;
 use crate::session::topology::history;
-use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault};
+use crate::session::{ClientSession, Content, Encoder, Fault};
 use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken};
 
 /// A complete message, borrowed from the receive buffer.
@@ -193,7 +193,9 @@ impl SessionChannel {
             return Err(Fault::new(ReplyCode::NotImplemented, "immediate=true"));
         }
         let names = publish.exchange.len() + publish.routing_key.len();
-        client.spend_allowance(1, names + publish.properties.len() + publish.body.len());
+        client
+            .flow
+            .spend_allowance(1, names + publish.properties.len() + publish.body.len());
         let (edited, intercepted);
         let mut publish = publish;
         if intercept::is_on(&client.base)
@@ -221,7 +223,7 @@ impl SessionChannel {
         if flags != 0 {
             message.persistent = properties.is_persistent();
             message.priority = properties.priority().unwrap_or(0);
-            client.has_rpc |= RPC.iter().any(|p| properties.has(*p));
+            client.publisher.has_rpc |= RPC.iter().any(|p| properties.has(*p));
             if SPECIAL.iter().any(|p| properties.has(*p)) {
                 return self.publish_special(client, publish, message, mode, out);
             }
@@ -239,7 +241,7 @@ impl SessionChannel {
         self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
         let enqueue = || self.enqueue_routed(client, &route, checks, &message, mode, out);
         run_blocking(publish.body.len(), enqueue)?;
-        client.routes.give_back(route);
+        client.publisher.routes.give_back(route);
         Ok(())
     }
 
@@ -320,7 +322,7 @@ impl SessionChannel {
             self.tx.as_deref_mut(),
         )?;
         let taken = replies.iter().filter(|reply| **reply == Taken::Yes).count();
-        client.counts.messages_routed += taken as u64;
+        client.stats.counts.messages_routed += taken as u64;
         mode.is_mandatory &= taken == 0;
         if let Some(tx) = &mut self.tx {
             for key in &keys {
@@ -345,12 +347,13 @@ impl SessionChannel {
             // An ack would claim that each reply will be delivered. The publish gets the next tag.
             let last = self.confirm.filter(|_| mode.is_confirmed);
             client
+                .publisher
                 .batch
                 .nacks
                 .extend(last.map(|tag| (self.number, tag + 1)));
         }
         if route.is_empty() && taken > 0 {
-            client.counts.received(mode.is_confirmed, 0);
+            client.stats.counts.received(mode.is_confirmed, 0);
             self.next_mark(client, mode);
             return Ok(());
         }
@@ -363,7 +366,7 @@ impl SessionChannel {
         run_blocking(publish.body.len(), enqueue)?;
         // A route with extra keys does not come from the cache.
         if keys.is_empty() {
-            client.routes.give_back(route);
+            client.publisher.routes.give_back(route);
         }
         Ok(())
     }
@@ -461,7 +464,7 @@ impl SessionChannel {
         mode: Mode,
     ) {
         if let Some(tx) = &mut self.tx {
-            client.counts.sized(body_bytes);
+            client.stats.counts.sized(body_bytes);
             return tx.note_route(exchange, route, mode.is_mandatory);
         }
         self.count_publish_now(client, exchange, body_bytes, route, mode);
@@ -477,7 +480,7 @@ impl SessionChannel {
         route: &Route,
         mode: Mode,
     ) {
-        client.counts.sized(body_bytes);
+        client.stats.counts.sized(body_bytes);
         self.flow.skip_confirms(!mode.is_confirmed);
         let vhost = client.principal.vhost.as_str();
         let first = self
@@ -495,7 +498,7 @@ impl SessionChannel {
     ) -> Option<(u16, u64)> {
         let tag = self.confirm.as_mut().filter(|_| mode.is_confirmed)?;
         *tag += 1;
-        client.batch.confirm(self.number, *tag);
+        client.publisher.batch.confirm(self.number, *tag);
         Some((self.number, *tag))
     }
 
@@ -513,7 +516,7 @@ impl SessionChannel {
     ) -> Result<(), Fault> {
         let mandatory = mode.is_mandatory;
         if let Some(tx) = &mut self.tx {
-            client.counts.received(false, 0);
+            client.stats.counts.received(false, 0);
             let bytes_max = client.parts.queues.transaction_bytes_max();
             tx.note_key(client, message.exchange, message.routing_key);
             tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
@@ -522,10 +525,13 @@ impl SessionChannel {
             }
             return tx.account(client);
         }
-        client.counts.received(mode.is_confirmed, queues.len());
+        client
+            .stats
+            .counts
+            .received(mode.is_confirmed, queues.len());
         let mark = self.next_mark(client, mode);
         if queues.is_empty() {
-            client.counts.unroutable(mandatory);
+            client.stats.counts.unroutable(mandatory);
             let first = self.flow.unroutable(mandatory);
             self.schedule_stats(client, first);
             if mandatory {
@@ -536,7 +542,7 @@ impl SessionChannel {
         if mandatory && history::is_only_target(client, queues) {
             self.return_unrouted(client, message, mark, out);
         }
-        client.enqueue_or_spread(queues, checks, message, mark);
+        client.enqueue_or_defer(queues, checks, message, mark);
         Ok(())
     }
 
@@ -552,7 +558,7 @@ impl SessionChannel {
     ) -> Result<(), Fault> {
         mode.is_mandatory = false;
         // The message may be enqueued twice.
-        client.owned_body = crate::session::publish::owned_body::OwnedBody::None;
+        client.publisher.owned_body = crate::session::publish::owned_body::OwnedBody::None;
         let waiting = delayed.message(message, client.base.now_ms());
         self.enqueue_routed(client, &delayed.queues, checks.clone(), &waiting, mode, out)?;
         if delayed.others.is_empty() {
@@ -571,7 +577,7 @@ impl SessionChannel {
         }
         let tag = self.confirm.filter(|_| mode.is_confirmed);
         let mark = tag.map(|tag| (self.number, tag));
-        client.enqueue_or_spread(&delayed.others, checks, message, mark);
+        client.enqueue_or_defer(&delayed.others, checks, message, mark);
         Ok(())
     }
 
@@ -592,18 +598,24 @@ impl SessionChannel {
         let properties = visible.as_deref().unwrap_or(message.properties);
         let content = (exchange, routing_key, properties, &*body);
         let reason = client.return_reason(content);
-        if let Some(mark) = mark.filter(|_| client.orders_returns) {
+        if let Some(mark) = mark.filter(|_| client.publisher.orders_returns) {
             let is_oldest = client
+                .publisher
                 .batch
                 .confirms
                 .iter()
                 .any(|tags| (tags.channel, tags.first) == mark)
-                && client.confirms.unconfirmed(self.number, self.generation) == 0;
+                && client
+                    .publisher
+                    .confirms
+                    .unconfirmed(self.number, self.generation)
+                    == 0;
             if !is_oldest {
-                client.batch.bytes += client.returns.hold(mark, reason, content);
+                client.publisher.batch.bytes +=
+                    client.publisher.returns.hold(mark, reason, content);
                 return;
             }
-            client.returns.note_sent(mark);
+            client.publisher.returns.note_sent(mark);
         }
         out.unroutable(self.number, reason, content);
     }
@@ -620,11 +632,12 @@ impl ClientSession {
         properties: &PropertiesRef<'_>,
     ) -> Result<Routed, Fault> {
         self.await_metadata()?;
-        let version = self.routes.follow(&self.base.topology);
+        let version = self.publisher.routes.follow(&self.base.topology);
         if extra_keys.is_empty()
-            && let Some(route) = self
-                .routes
-                .get(version, publish.exchange, publish.routing_key)
+            && let Some(route) =
+                self.publisher
+                    .routes
+                    .get(version, publish.exchange, publish.routing_key)
         {
             return Ok(Routed::cached(route, None));
         }
@@ -641,6 +654,7 @@ impl ClientSession {
     ) -> Result<Routed, Fault> {
         if extra_keys.is_empty()
             && let Some((route, checks)) = self
+                .publisher
                 .routes
                 .get_checked(publish.exchange, publish.routing_key)
         {
@@ -661,10 +675,10 @@ impl ClientSession {
                 )
             };
             // One frame can publish many messages, as the COMMIT of STOMP does.
-            let is_overdue = client.fan_out >= FAN_OUT_MAX;
+            let is_overdue = client.flow.is_read_overdue();
             run_blocking(if is_overdue { LONG_BYTES } else { 0 }, route)
         });
-        self.count_steps(budget.used());
+        self.flow.count_steps(budget.used());
         let (route, checks, validity) = routed?;
         let cacheable = validity != Validity::OneMessage;
         self.submit_if_moved(moves);
@@ -674,10 +688,13 @@ impl ClientSession {
         if cacheable && extra_keys.is_empty() && publish.routing_key.len() <= KEY_BYTES_MAX {
             let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
             match checks.clone() {
-                None => self.routes.put(version, exchange, key, route),
-                Some(checks) => self.routes.put_checked(exchange, key, (route, checks)),
+                None => self.publisher.routes.put(version, exchange, key, route),
+                Some(checks) => self
+                    .publisher
+                    .routes
+                    .put_checked(exchange, key, (route, checks)),
             }
-            self.routes.follows_any_change |= validity == Validity::UntilAnyChange;
+            self.publisher.routes.follows_any_change |= validity == Validity::UntilAnyChange;
         }
         // No route through a delayed exchange can be cached.
         Ok(Routed {
@@ -693,7 +710,7 @@ impl ClientSession {
     }
 
     fn return_reason(&self, (exchange, routing_key, properties, _): Content<'_>) -> &'static str {
-        let is_unbound = self.is_mover
+        let is_unbound = self.principal.is_mover
             && !exchange.is_empty()
             && super::mover::is_unbound(self, exchange, routing_key, properties);
         if is_unbound {

@@ -202,12 +202,12 @@ impl SessionChannel {
         let prefix = format!("{}.", String::from_utf8_lossy(PSEUDO_QUEUE));
         // A repeated request keeps the name about which an external backend was asked.
         let drawn = || Name::from(format!("{prefix}{}", client.parts.peers.new_reply_token()));
-        let name = client.declaring.get_or_insert_with(drawn).clone();
+        let name = client.request.declaring.get_or_insert_with(drawn).clone();
         let vhost = client.principal.vhost.clone();
         client.check(|topology, actor| {
             topology.check_permission(actor, Resource::queue(&vhost, &name), Permission::Read)
         })?;
-        client.declaring = None;
+        client.request.declaring = None;
         let token = name.strip_prefix(&prefix).unwrap_or_default().to_owned();
         self.insert_reply_consumer(client, token, &tag, Some(name.clone()));
         Ok(name)
@@ -309,7 +309,7 @@ impl SessionChannel {
             self.tap_publish(client, &[], message, &[]);
         }
         let mark = self.next_mark(client, mode);
-        client.counts.received(mode.is_confirmed, 0);
+        client.stats.counts.received(mode.is_confirmed, 0);
         self.count_publish_now(client, publish.exchange, publish.body.len(), &route, mode);
         let taken = match known {
             Some(taken) => taken,
@@ -326,17 +326,17 @@ impl SessionChannel {
             calls.replied_directly(message, taken == Taken::Yes);
         }
         if taken == Taken::Yes {
-            client.counts.messages_routed += 1;
+            client.stats.counts.messages_routed += 1;
             return Ok(());
         }
-        client.counts.unroutable(publish.mandatory);
+        client.stats.counts.unroutable(publish.mandatory);
         let first = self.flow.unroutable(publish.mandatory);
         self.schedule_stats(client, first);
         if publish.mandatory {
             self.return_unrouted(client, message, mark, out);
         } else if taken == Taken::No {
             // An ack would claim that the reply will be delivered.
-            client.batch.nacks.extend(mark);
+            client.publisher.batch.nacks.extend(mark);
         }
         Ok(())
     }
@@ -398,7 +398,7 @@ impl SessionChannel {
             content: (exchange, routing_key, properties, body),
             message: &delivery.message,
         });
-        client.counts.delivered(true, false);
+        client.stats.counts.delivered(true, false);
         let first = self.flow.replied();
         self.schedule_stats(client, first);
         if let Some(calls) = &mut client.calls {

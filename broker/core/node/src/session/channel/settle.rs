@@ -207,6 +207,7 @@ pub(super) fn add_to_batch(
     }
     let range = unacked.range(settlement);
     client
+        .publisher
         .batch
         .settle(unacked.group, unacked.queue, how, range);
 }
@@ -214,9 +215,9 @@ pub(super) fn add_to_batch(
 /// Counts an acknowledgement in the node's and the channel's statistics.
 #[inline]
 pub(super) fn count_ack(client: &mut ClientSession, flow: &mut Flow, channel: u16, queue: QueueId) {
-    client.counts.messages_acknowledged += 1;
+    client.stats.counts.messages_acknowledged += 1;
     if flow.acked(queue) {
-        client.changed_channels.push(channel);
+        client.stats.changed_channels.push(channel);
     }
 }
 

@@ -126,7 +126,9 @@ impl Tx {
     /// Records a routing key, whose permission the commit checks again.
     #[inline]
     pub fn note_key(&mut self, client: &ClientSession, exchange: &[u8], key: &[u8]) {
-        self.other_bytes += self.keys.add(client.routes.version(), exchange, key);
+        self.other_bytes += self
+            .keys
+            .add(client.publisher.routes.version(), exchange, key);
     }
 
     /// Adds a publish.
@@ -378,7 +380,7 @@ impl SessionChannel {
         let Some(tx) = &mut self.tx else {
             return Err(Fault::precondition("channel is not transactional"));
         };
-        if !client.asked.was_asked(Question::Commit) {
+        if !client.request.asked.was_asked(Question::Commit) {
             client.check_again(&tx.keys)?;
             tx.choose_returns(client);
         }
@@ -402,7 +404,7 @@ impl SessionChannel {
             return Err(Fault::unexpected_answer(&committed));
         };
         let mut tx = self.take_tx()?;
-        client.counts.messages_unroutable_returned += tx.returns.len() as u64;
+        client.stats.counts.messages_unroutable_returned += tx.returns.len() as u64;
         for message in &tx.returns {
             if let Content::Copied(message) = &message.content {
                 let (exchange, routing_key, properties, body) = message.content();
@@ -421,7 +423,7 @@ impl SessionChannel {
             Self::forward_reply(client, home, &token, reply, None, false);
         }
         self.count_committed(client, &tx.runs);
-        client.counts.messages_unroutable_dropped += tx.dropped;
+        client.stats.counts.messages_unroutable_dropped += tx.dropped;
         for (Settlement { how, .. }, _, unacked) in &tx.settled {
             if *how == Settle::Ack {
                 count_ack(client, &mut self.flow, self.number, unacked.queue);
@@ -439,7 +441,7 @@ impl SessionChannel {
         self.flow.skip_confirms(true);
         let mut first = false;
         for run in runs {
-            client.counts.messages_routed += run.count * run.route.len() as u64;
+            client.stats.counts.messages_routed += run.count * run.route.len() as u64;
             let (flows, vhost) = (
                 client.base.exchange_flows(),
                 client.principal.vhost.as_str(),

@@ -16,13 +16,6 @@ const OMITTED: &str = "x-leveret-omitted-headers";
 /// Half of the smallest frame. The other half is for the headers that the broker adds.
 pub(in crate::session) const UNMARKED_BYTES_MAX: usize = 2048;
 
-impl ClientSession {
-    /// Makes the deliveries of a session keep their originals.
-    pub fn deliver_originals(&mut self) {
-        self.gets_originals = true;
-    }
-}
-
 /// The properties with the mark by which [`fit_properties`] knows an MQTT or STOMP message.
 #[cold]
 pub(in crate::session) fn marked(client: &ClientSession, properties: &[u8]) -> Option<Vec<u8>> {

@@ -10,9 +10,12 @@ use std::time::Duration;
 use leveret_cluster::GroupId;
 use leveret_queue::{ConsumerSlot, Delivery, Settle, UnackedRange};
 use leveret_topology::{QueueId, QueueInfo};
+use rustc_hash::FxHashMap;
 
+use super::Deliveries;
 use crate::clients::outbox::Outbox;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
+use crate::session::publish::moved::GROUPS_MAX;
 use crate::session::{ClientSession, Fault};
 
 /// The bytes of waiting deliveries that do not count against the outbox, so that a group without
@@ -39,6 +42,11 @@ pub(in crate::session) struct Withheld {
     cancel_retry: Option<Arc<PendingReply>>,
     /// When a cancellation began to wait for the deletion of its queue.
     deletion_awaited_ms: Option<u64>,
+    /// The version of the queues' moves when the current run of deliveries began.
+    moves_version: u64,
+    /// The groups whose leases the deliveries need. They stay the same while any delivery waits, so
+    /// that no later one passes it.
+    groups: FxHashMap<leveret_queue::QueueId, GroupId>,
 }
 
 impl Withheld {
@@ -47,10 +55,6 @@ impl Withheld {
         self.deliveries
             .iter()
             .any(|delivery| delivery.handle == handle)
-    }
-
-    pub(in crate::session) fn is_empty(&self) -> bool {
-        self.deliveries.is_empty()
     }
 
     pub(super) fn mark_redelivered(&mut self) {
@@ -72,12 +76,12 @@ impl Withheld {
     }
 }
 
-impl ClientSession {
+impl Deliveries {
     /// Starts a run of deliveries. The withheld ones go first if a lease has become valid.
     #[inline]
-    pub(in crate::session) fn begin_deliveries(&mut self) {
+    pub(in crate::session) fn begin_run(&mut self) {
         self.withheld.checked = None;
-        self.follow_moved_deliveries();
+        self.follow_moves();
         if self
             .withheld
             .awaited
@@ -88,13 +92,44 @@ impl ClientSession {
         }
     }
 
+    /// Looks the groups up again before a run of deliveries, if queues have moved.
+    #[inline]
+    fn follow_moves(&mut self) {
+        let version = self.parts.queues.moves_version();
+        if version != self.withheld.moves_version
+            || self.withheld.groups.len() > GROUPS_MAX && self.withheld.deliveries.is_empty()
+        {
+            self.withheld.moves_version = version;
+            self.withheld.groups.clear();
+            self.recall_withheld();
+        }
+    }
+
+    /// The group whose lease a delivery from `queue` needs.
+    #[inline]
+    fn delivering_group(&mut self, queue: &QueueInfo, slot: ConsumerSlot) -> GroupId {
+        match self.withheld.moves_version {
+            0 => queue.group,
+            _ => self.present_group(queue, slot),
+        }
+    }
+
+    fn present_group(&mut self, queue: &QueueInfo, slot: ConsumerSlot) -> GroupId {
+        let present = || self.parts.queues.group_of_consumer(queue, slot);
+        *self
+            .withheld
+            .groups
+            .entry(queue.id.0)
+            .or_insert_with(present)
+    }
+
     /// Puts the withheld deliveries back in front of the others.
     pub(in crate::session) fn recall_withheld(&mut self) {
         let withheld = &mut self.withheld;
         if !std::mem::take(&mut withheld.awaited).is_empty() {
             self.outbox
                 .take_credit(std::mem::take(&mut withheld.uncharged_bytes));
-            self.deliveries
+            self.pending
                 .splice(..0, std::mem::take(&mut withheld.deliveries));
             self.outbox.wake();
         }
@@ -120,7 +155,7 @@ impl ClientSession {
             return false;
         };
         if withheld.awaited.iter().all(|(other, _)| *other != group) {
-            if session.has_lease(self.base.now_ms()) {
+            if session.has_lease(self.parts.base.now_ms()) {
                 withheld.checked = Some(group);
                 withheld.note_encoded(group);
                 return false;
@@ -142,6 +177,73 @@ impl ClientSession {
         true
     }
 
+    /// Whether the lease of a delivery in the output has expired. `has_leased` says that the output
+    /// has any such delivery without the redelivered flag.
+    #[inline]
+    pub(super) fn has_encoded_lease_expired(&mut self, has_leased: bool) -> bool {
+        if !has_leased {
+            self.withheld.encoded.clear();
+        }
+        self.withheld.encoded.iter().any(|group| {
+            let session = self.parts.queues.session(*group);
+            session.is_some_and(|session| session.has_lease_expired(self.parts.base.now_ms()))
+        })
+    }
+
+    /// Whether the cancellation of a consumer must wait. If so, the outbox wakes the connection to
+    /// ask again. `deleted` is the consumer's queue, if its deletion is the likely cause.
+    ///
+    /// The cluster deletes the temporary queues of a node that it has marked down, and their
+    /// leaders can report that before the node's metadata do. A client library would not restore a
+    /// cancelled consumer after the disconnect that follows.
+    pub(in crate::session) fn withholds_cancellation(
+        &mut self,
+        handle: u64,
+        deleted: Option<QueueId>,
+    ) -> bool {
+        if !self.parts.queues.is_replicated() {
+            return false;
+        }
+        let withheld = &mut self.withheld;
+        if withheld.has(handle) {
+            return true;
+        }
+        let now_ms = self.parts.base.now_ms();
+        let is_current = self.parts.metadata.metadata_is_current(now_ms);
+        if is_current {
+            let topology = self.parts.base.topology();
+            let is_temporary =
+                deleted
+                    .and_then(|id| topology.queue_by_id(id))
+                    .is_some_and(|queue| {
+                        queue.auto_delete
+                            || queue.exclusive_owner.is_some()
+                            || queue.settings.expires_ms.is_some()
+                    });
+            let since_ms = *withheld.deletion_awaited_ms.get_or_insert(now_ms);
+            if !is_temporary || now_ms >= since_ms + DELETION_TIMEOUT_MS {
+                return false;
+            }
+        }
+        if withheld
+            .cancel_retry
+            .as_ref()
+            .is_none_or(|reply| reply.is_answered())
+        {
+            let reply = PendingReply::new(Question::Metadata, Arc::clone(&self.outbox));
+            withheld.cancel_retry = Some(Arc::clone(&reply));
+            if is_current || self.parts.metadata.await_metadata(&reply).is_some() {
+                leveret_host::spawn(async move {
+                    tokio::time::sleep(DELETION_POLL_INTERVAL).await;
+                    reply.answer(Answer::Ended);
+                });
+            }
+        }
+        true
+    }
+}
+
+impl ClientSession {
     /// Makes the current request wait until the lease of `group` is valid.
     ///
     /// # Errors
@@ -149,7 +251,7 @@ impl ClientSession {
     pub(in crate::session) fn await_lease(&mut self, group: GroupId) -> Result<(), Fault> {
         while let Some(session) = self.parts.queues.session(group).cloned() {
             if session.has_lease(self.base.now_ms()) {
-                self.withheld.note_encoded(group);
+                self.deliveries.withheld.note_encoded(group);
                 break;
             }
             self.ask(Question::Get, |_, reply| {
@@ -189,75 +291,11 @@ impl ClientSession {
                 first: number,
                 count: 1,
             };
-            self.batch
+            self.publisher
+                .batch
                 .settle(queue.group, queue.id.0, Settle::Ack, range);
-            self.has_filtered = true;
+            self.deliveries.has_filtered = true;
         }
         is_held
-    }
-
-    /// Whether the lease of a delivery in the output has expired. `has_leased` says that the output
-    /// has any such delivery without the redelivered flag.
-    #[inline]
-    pub(super) fn has_encoded_lease_expired(&mut self, has_leased: bool) -> bool {
-        if !has_leased {
-            self.withheld.encoded.clear();
-        }
-        self.withheld.encoded.iter().any(|group| {
-            let session = self.parts.queues.session(*group);
-            session.is_some_and(|session| session.has_lease_expired(self.base.now_ms()))
-        })
-    }
-
-    /// Whether the cancellation of a consumer must wait. If so, the outbox wakes the connection to
-    /// ask again. `deleted` is the consumer's queue, if its deletion is the likely cause.
-    ///
-    /// The cluster deletes the temporary queues of a node that it has marked down, and their
-    /// leaders can report that before the node's metadata do. A client library would not restore a
-    /// cancelled consumer after the disconnect that follows.
-    pub(in crate::session) fn withholds_cancellation(
-        &mut self,
-        handle: u64,
-        deleted: Option<QueueId>,
-    ) -> bool {
-        if !self.parts.queues.is_replicated() {
-            return false;
-        }
-        let withheld = &mut self.withheld;
-        if withheld.has(handle) {
-            return true;
-        }
-        let now_ms = self.base.now_ms();
-        let is_current = self.parts.metadata.metadata_is_current(now_ms);
-        if is_current {
-            let topology = self.base.topology();
-            let is_temporary =
-                deleted
-                    .and_then(|id| topology.queue_by_id(id))
-                    .is_some_and(|queue| {
-                        queue.auto_delete
-                            || queue.exclusive_owner.is_some()
-                            || queue.settings.expires_ms.is_some()
-                    });
-            let since_ms = *withheld.deletion_awaited_ms.get_or_insert(now_ms);
-            if !is_temporary || now_ms >= since_ms + DELETION_TIMEOUT_MS {
-                return false;
-            }
-        }
-        if withheld
-            .cancel_retry
-            .as_ref()
-            .is_none_or(|reply| reply.is_answered())
-        {
-            let reply = PendingReply::new(Question::Metadata, Arc::clone(&self.outbox));
-            withheld.cancel_retry = Some(Arc::clone(&reply));
-            if is_current || self.parts.metadata.await_metadata(&reply).is_some() {
-                leveret_host::spawn(async move {
-                    tokio::time::sleep(DELETION_POLL_INTERVAL).await;
-                    reply.answer(Answer::Ended);
-                });
-            }
-        }
-        true
     }
 }

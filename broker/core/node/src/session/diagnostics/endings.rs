@@ -20,6 +20,8 @@ const DELETION_MS: u64 = 10_000;
 pub(in crate::session) struct Endings {
     /// The log has the reason for the connection's end.
     is_close_logged: bool,
+    /// The log says that a durable declare of this connection has found a non-durable queue.
+    pub warned_not_durable: bool,
     /// The queues that the connection has deleted last, with the time.
     deletions: Vec<(Name, u64)>,
 }
@@ -41,7 +43,7 @@ impl ClientSession {
             refused.protocol = Some(info.protocol().0);
             refused.user = Some(info.user.to_string());
             refused.vhost = Some(info.vhost.to_string());
-        } else if let Some(opening) = &self.opening {
+        } else if let Some(opening) = self.login.opening() {
             refused.host = Some(opening.peer.peer.ip());
             refused.protocol = Some(opening.protocol.0);
             refused.user = opening.login.as_ref().map(|(user, _)| user.to_string());
@@ -55,7 +57,7 @@ impl ClientSession {
         // The caller of the HTTP API gets the reason in its response.
         let is_for_http = self.info().is_some_and(|info| info.for_http);
         // A migration finds out with declares which objects exist, and reports its own errors.
-        let is_lookup = self.is_migration && refused.ending == Ending::Channel;
+        let is_lookup = self.principal.is_migration && refused.ending == Ending::Channel;
         refused.is_routine |= is_for_http
             || is_lookup
             || self.base.connections().is_closing()
@@ -68,7 +70,7 @@ impl ClientSession {
     /// `client_id` names a client whose session is not open yet.
     #[cold]
     pub fn log_close(&mut self, reason: &str, client_id: Option<&str>) {
-        let ending = if self.opening.is_some() {
+        let ending = if self.login.opening().is_some() {
             Ending::Handshake
         } else {
             Ending::Connection

@@ -5,3 +5,4 @@ pub(super) mod endings;
 pub(super) mod events;
 pub(super) mod refusals;
 pub(super) mod snapshot;
+pub(super) mod statistics;

@@ -110,7 +110,7 @@ impl ClientSession {
             ReplyCode::ResourceLocked | ReplyCode::ConnectionForced
         ) || self.is_routine_for_oslo(&fault.text);
         // A migration asks with passive declares whether queues exist.
-        let is_lookup = self.is_migration && fault.code == ReplyCode::NotFound;
+        let is_lookup = self.principal.is_migration && fault.code == ReplyCode::NotFound;
         if !fault.waits && !is_routine && !is_lookup {
             self.note_step(RefusedStep::Request(fault.code.code()), Some(&fault.text));
         }
@@ -119,7 +119,7 @@ impl ClientSession {
     /// Records that all publishes of a batch were nacked, or that one was confirmed again.
     #[cold]
     pub(in crate::session) fn note_nacks(&mut self, is_nacked: bool) {
-        self.is_nacked = is_nacked;
+        self.publisher.is_nacked = is_nacked;
         let reason = "a queue is full or unavailable, or the disk is full";
         self.note_step(RefusedStep::Publish, is_nacked.then_some(reason));
     }

@@ -4,7 +4,6 @@
 use std::borrow::BorrowMut;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_storage::Location;
 use leveret_topology::OwnerId;
@@ -24,13 +23,11 @@ pub(in crate::session) struct Waits {
     pub answer_ms: u64,
     pub confirm_ms: u64,
     pub journal_ms: u64,
-    /// Zero unless a large body waits for memory.
-    pub memory_ms: AtomicU64,
 }
 
 /// A snapshot of one session.
 #[derive(Debug, Clone, Default)]
-pub struct Holds {
+pub struct SessionSnapshot {
     /// The longest wait for the node: its milliseconds without progress, and what it waits for.
     pub wait: Option<(u64, &'static str)>,
     /// Deliveries have left their queues and are not written to the client yet.
@@ -41,11 +38,11 @@ pub struct Holds {
 
 /// The number of surveys that run, and the snapshots that they have collected.
 #[derive(Default)]
-pub(in crate::session) struct Surveys(Mutex<(usize, BTreeMap<OwnerId, Holds>)>);
+pub(in crate::session) struct Surveys(Mutex<(usize, BTreeMap<OwnerId, SessionSnapshot>)>);
 
 impl Sessions {
-    /// Asks every session for its channels and its [`Holds`]. Blocks.
-    pub fn survey(&self) -> Vec<(Arc<ConnectionInfo>, Vec<ChannelReport>, Holds)> {
+    /// Asks every session for its channels and its [`SessionSnapshot`]. Blocks.
+    pub fn survey(&self) -> Vec<(Arc<ConnectionInfo>, Vec<ChannelReport>, SessionSnapshot)> {
         self.surveys.0.lock().0 += 1;
         let answers = self.base.connections().channels().into_iter();
         let mut snapshots = {
@@ -74,44 +71,44 @@ impl ClientSession {
         if self.parts.surveys.0.lock().0 == 0 {
             return;
         }
-        let mut holds = Holds {
+        let mut snapshot = SessionSnapshot {
             wait: self.longest_wait(has_unconfirmed),
-            has_unsent: self.has_deliveries() || self.outbox.queued_bytes() > 0,
+            has_unsent: self.deliveries.has_pending() || self.outbox.queued_bytes() > 0,
             unacked: BTreeMap::new(),
         };
         for channel in each(channels) {
             for (queue, at_s) in channel.delivery_times().take(EXAMINED_MAX) {
                 let key = (channel.number(), queue, self.uptime_s.saturating_sub(at_s));
-                *holds.unacked.entry(key).or_default() += 1;
+                *snapshot.unacked.entry(key).or_default() += 1;
             }
         }
         if let (1.., snapshots) = &mut *self.parts.surveys.0.lock() {
-            snapshots.insert(self.id, holds);
+            snapshots.insert(self.id, snapshot);
         }
     }
 
     fn longest_wait(&self, has_unconfirmed: bool) -> Option<(u64, &'static str)> {
-        let (waits, memory_ms) = (&self.waits, self.waits.memory_ms.load(Ordering::Relaxed));
+        let (waits, memory_ms) = (&self.waits, self.flow.memory_wait_ms());
         let awaits_commit = has_unconfirmed || self.is_in_flight_full();
         // Publishes without confirms are in flight until the periodic sync, and hold no client.
-        let awaits_sync = (awaits_commit || !self.has_in_flight())
-            && self.wakeup_at != Location::ZERO
-            && !self.is_durable(self.wakeup_at);
+        let awaits_sync = (awaits_commit || !self.publisher.has_in_flight())
+            && self.publisher.wakeup_at != Location::ZERO
+            && !self.is_durable(self.publisher.wakeup_at);
         let all = [
             (awaits_sync, waits.journal_ms, "a sync of the disk"),
             (
-                awaits_commit || self.spread.is_some(),
+                awaits_commit || self.publisher.large_fanout.is_some(),
                 waits.confirm_ms,
                 "the commit of a publish",
             ),
             (
-                self.asked.is_waiting(),
+                self.request.asked.is_waiting(),
                 waits.answer_ms,
                 "the answer to a request",
             ),
             (
-                memory_ms > 0,
-                memory_ms,
+                memory_ms.is_some(),
+                memory_ms.unwrap_or(0),
                 "memory that other large messages have reserved",
             ),
         ];

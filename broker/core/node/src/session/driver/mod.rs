@@ -1,7 +1,7 @@
 //! The driver: the one [`ProtocolConnection`], for every [`ClientProtocol`].
 //!
-//! It owns the order of the session's calls, backpressure, alarms, the writing of the output and
-//! the connection's part of the memory breakdown.
+//! It owns the order of the session's calls, the writing of the output and the connection's part of
+//! the memory breakdown. [`FlowControl`](super::FlowControl) decides when the input waits.
 //!
 //! | call | order |
 //! |---|---|
@@ -22,8 +22,8 @@ use leveret_queue::memory::{Area, Charge};
 use leveret_stats::Flow;
 
 use super::channels::{each, find_mut};
-use super::flow::backpressure::{AwaitedBody, is_blocked, is_suspended, stops_frames};
-use super::flow::read_ahead::{ReadAhead, Search};
+use super::flow::backpressure::{is_blocked, is_suspended, stops_frames};
+use super::flow::read_ahead::Search;
 use super::flow::{backpressure, hang_up, read_ahead, vhost_block};
 use super::{
     ClientSession, Fault, Heartbeats, Lifecycle, ProtocolConnection, Reading, SessionChannel,
@@ -36,23 +36,6 @@ pub use protocol::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Skimmed,
 /// The driver's state of one connection. The session stores it.
 #[derive(Debug)]
 pub(super) struct DriverState {
-    /// The reason for the current resource alarm.
-    pub(super) alarm: Option<String>,
-    /// Present while the virtual host is above `max-bytes`.
-    pub(super) vhost_block: Option<Box<vhost_block::BlockState>>,
-    /// The version of the node's blocks at which `vhost_block` was looked up.
-    pub(super) vhost_blocks_version: u64,
-    /// The size of the largest body that the connection has taken from a queue.
-    pub(super) largest_delivery: usize,
-    /// The next frame is a publish that the alarm blocks.
-    pub(super) is_blocked: bool,
-    /// The alarm has changed, so the blocked publish is judged again.
-    pub(super) retries_blocked: bool,
-    /// Present once the connection was blocked while it held deliveries.
-    pub(super) read_ahead: Option<Box<ReadAhead>>,
-    /// See [`ClientSession::has_hung_up`].
-    pub(super) has_hung_up: bool,
-    pub(super) body: Option<AwaitedBody>,
     /// The last input left a complete frame.
     is_input_deferred: bool,
     /// The last input published a request or a reply, and added a confirm to the output.
@@ -70,15 +53,6 @@ pub(super) struct DriverState {
 impl DriverState {
     pub(super) fn new() -> DriverState {
         DriverState {
-            alarm: None,
-            vhost_block: None,
-            vhost_blocks_version: 0,
-            largest_delivery: 0,
-            is_blocked: false,
-            retries_blocked: false,
-            read_ahead: None,
-            has_hung_up: false,
-            body: None,
             is_input_deferred: false,
             has_confirmed_rpc: false,
             has_skipped_outbox: false,
@@ -86,11 +60,6 @@ impl DriverState {
             is_consumer_check_due: false,
             charge: Charge::new(Area::Connections, 0),
         }
-    }
-
-    /// Gives up the large body that the connection waits for, because its session ends.
-    pub(super) fn release(&mut self) {
-        self.body = None;
     }
 }
 
@@ -105,8 +74,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
 
     fn input(&mut self, bytes: &[u8]) -> usize {
         self.client_mut().begin_read();
-        let state = &mut self.client_mut().driver;
-        state.is_blocked &= !std::mem::take(&mut state.retries_blocked);
+        self.client_mut().flow.begin_input();
         let mut rest = bytes;
         while !rest.is_empty() && self.lifecycle() != Lifecycle::Closed {
             let parsed = if stops_frames(self) || self.client().should_yield() {
@@ -118,15 +86,15 @@ impl<P: ClientProtocol> ProtocolConnection for P {
                 if parsed == Parsed::Blocked && read_ahead::search(self, rest) == Search::Admitted {
                     continue;
                 }
-                let state = &mut self.client_mut().driver;
-                state.is_input_deferred |= parsed != Parsed::Incomplete;
-                state.is_blocked |= parsed == Parsed::Blocked;
+                let client = self.client_mut();
+                client.driver.is_input_deferred |= parsed != Parsed::Incomplete;
+                if parsed == Parsed::Blocked {
+                    client.flow.set_blocked(true);
+                }
                 break;
             };
             rest = rest.get(size..).unwrap_or_default();
-            if let Some(read_ahead) = &mut self.client_mut().driver.read_ahead {
-                read_ahead.advance(size);
-            }
+            self.client_mut().flow.note_parsed(size);
             check_consumers_if_due(self);
         }
         self.after_input();
@@ -134,8 +102,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
         client.end_read(channels);
         client.send_confirms(channels, &mut encoder);
         client.driver.has_confirmed_rpc = client.has_confirmed_rpc();
-        // The frame that asked for an unclaimed reservation was refused, or is blocked now.
-        (client.driver.body).take_if(|body| matches!(body, AwaitedBody::Granted(_)));
+        client.flow.end_input();
         client.end_poll(channels);
         bytes.len() - rest.len()
     }
@@ -146,9 +113,9 @@ impl<P: ClientProtocol> ProtocolConnection for P {
         }
         let search = read_ahead::search(self, unparsed);
         if search == Search::Admitted {
-            let state = &mut self.client_mut().driver;
-            state.is_blocked = false;
-            state.is_input_deferred = true;
+            let client = self.client_mut();
+            client.flow.set_blocked(false);
+            client.driver.is_input_deferred = true;
         }
         search == Search::NeedsInput
     }
@@ -173,13 +140,13 @@ impl<P: ClientProtocol> ProtocolConnection for P {
         let was_stopped = self.client().driver.is_input_deferred && self.reading() == Reading::No;
         // Resumed steps publish as input does.
         self.client_mut().begin_read();
-        self.client_mut().retry_awaited_body();
+        self.client_mut().flow.retry_awaited_body();
         let client = self.client_mut();
         client.driver.is_consumer_check_due |=
             client.outbox.has_consumer_check() || client.checks.is_cancelling;
         loop {
             advance(self);
-            let may_deliver = self.resume() && !self.client().has_hung_up();
+            let may_deliver = self.resume() && !self.client().flow.has_hung_up();
             check_consumers_if_due(self);
             if self.client().has_rechecks() {
                 recheck_permissions(self);
@@ -187,7 +154,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
             deliver(self, may_deliver);
             self.after_deliveries();
             vhost_block::follow(self);
-            if self.client().has_events() {
+            if self.client().deliveries.has_events() {
                 handle_events(self);
             }
             let record = self.status().awaited_record;
@@ -208,8 +175,8 @@ impl<P: ClientProtocol> ProtocolConnection for P {
     fn poll_unwoken(&mut self) {
         let client = self.client();
         if P::POLLS_AFTER_INPUT
-            || client.has_deliveries()
-            || client.has_events()
+            || client.deliveries.has_pending()
+            || client.deliveries.has_events()
             || client.driver.has_skipped_outbox
             || self.reading() != Reading::Yes
             || self.client_mut().await_journal(None)
@@ -296,7 +263,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
         }
         let buffers = input_bytes + self.output().0.capacity() + self.own_bytes();
         let client = self.client_mut();
-        let bytes = size_of::<P>() + buffers + client.buffer_bytes();
+        let bytes = size_of::<P>() + buffers + client.deliveries.buffer_bytes();
         client.driver.charge.set(bytes);
     }
 
@@ -331,7 +298,7 @@ fn deliver(protocol: &mut impl ClientProtocol, may_deliver: bool) {
     let is_written = protocol.output().0.is_empty();
     let (client, channels, mut encoder) = protocol.split();
     if !may_deliver {
-        client.take_urgent();
+        client.deliveries.take_urgent();
     }
     client.driver.has_skipped_outbox = !(may_deliver && client.deliver(channels, &mut encoder));
     client.driver.awaits_acks = client.driver.has_skipped_outbox && is_written;
@@ -339,9 +306,12 @@ fn deliver(protocol: &mut impl ClientProtocol, may_deliver: bool) {
 
 fn handle_events(protocol: &mut impl ClientProtocol) {
     // A cancellation follows the reply to the frame that caused it, and the consumer's deliveries.
-    let only_urgent = is_suspended(protocol) || protocol.client().has_deliveries();
+    let only_urgent = is_suspended(protocol) || protocol.client().deliveries.has_pending();
     let mut events = Vec::new();
-    protocol.client_mut().take_events(&mut events, only_urgent);
+    protocol
+        .client_mut()
+        .deliveries
+        .take_events(&mut events, only_urgent);
     if !events.iter().all(Event::is_urgent) {
         withhold_cancellations(protocol, &mut events);
     }
@@ -366,7 +336,8 @@ fn handle_events(protocol: &mut impl ClientProtocol) {
                 Notice::Close(Fault::hard(ReplyCode::ConnectionForced, text))
             }
             Event::Blocked(reason) => {
-                protocol.client_mut().set_alarm(reason);
+                let client = protocol.client_mut();
+                client.flow.set_alarm(&client.principal, reason);
                 Notice::Alarm
             }
             Event::Report(requester) => {
@@ -394,9 +365,9 @@ fn withhold_cancellations(protocol: &mut impl ClientProtocol, events: &mut Vec<E
             .is_some_and(|channel| channel.withholds_cancellation(client, index))
     }));
     if waiting.is_empty() {
-        client.withheld.cancellations_sent();
+        client.deliveries.withheld.cancellations_sent();
     }
-    client.events.extend(waiting);
+    client.deliveries.events.extend(waiting);
     // The node queues the close before its metadata let a cancellation pass.
     client.outbox.take_urgent(events);
     if events.iter().any(|event| matches!(event, Event::Close(..))) {
@@ -410,7 +381,7 @@ fn recheck_permissions(protocol: &mut impl ClientProtocol) {
     let (client, channels, _) = protocol.split();
     let rechecked = client.poll_rechecks(channels, postpones);
     // That check also runs between frames, and repeats this one.
-    client.driver.is_consumer_check_due |= client.recheck.is_postponed();
+    client.driver.is_consumer_check_due |= client.login.has_postponed_recheck();
     match rechecked {
         Ok(refused) => fail_channels(protocol, refused),
         Err(fault) => protocol.notify(Notice::Close(fault)),
@@ -431,9 +402,7 @@ fn check_consumers_if_due(protocol: &mut impl ClientProtocol) {
 fn fail_channels(protocol: &mut impl ClientProtocol, failed: Vec<(u16, Fault)>) {
     for (number, fault) in failed {
         // The awaited body may be this channel's. That of another channel asks again.
-        let client = protocol.client_mut();
-        client.driver.release();
-        *client.waits.memory_ms.get_mut() = 0;
+        protocol.client_mut().flow.give_up_body();
         protocol.notify(Notice::ChannelFailed(number, fault));
     }
 }

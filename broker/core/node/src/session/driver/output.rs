@@ -73,7 +73,7 @@ impl Output {
     /// noted offset that is still unwritten.
     #[inline]
     pub fn mark_lost_deliveries(&mut self, client: &mut ClientSession, mark: impl Fn(&mut [u8])) {
-        if client.take_lost_deliveries(self.has_first_deliveries()) {
+        if client.deliveries.take_lost(self.has_first_deliveries()) {
             self.mark_first_deliveries(mark);
         }
     }

@@ -216,7 +216,8 @@ pub struct Status {
 /// [`Notice::Close`] if the node has queued it.
 #[derive(Debug)]
 pub enum Notice {
-    /// [`ClientSession::alarm`] has changed, or other publishes may now be exempt from it.
+    /// [`FlowControl::alarm`](crate::session::FlowControl::alarm) has changed, or other publishes
+    /// may now be exempt from it.
     Alarm,
     /// The broker has cancelled the consumer with this [handle](SessionChannel::split_handle). All
     /// its deliveries are encoded.

@@ -30,8 +30,8 @@ struct SharedBody {
     gap: usize,
 }
 
-/// An [`Output`](crate::session::Output) without its buffer, for a protocol that owns the buffer itself.
-/// Every call must pass the same buffer, and the owner may only append to it.
+/// An [`Output`](crate::session::Output) without its buffer, for a protocol that owns the buffer
+/// itself. Every call must pass the same buffer, and the owner may only append to it.
 #[derive(Debug, Default)]
 pub struct WriteProgress {
     /// The bytes at the front of the buffer that are written.

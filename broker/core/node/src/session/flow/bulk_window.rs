@@ -17,7 +17,7 @@ use crate::clients::outbox::Outbox;
 
 /// Bytes that have seen no commit for this long stop counting. Their group may have no leader, which
 /// must not hold up the publishers of other groups.
-pub(in crate::session) const STALL_MS: u64 = 50;
+pub(super) const STALL_MS: u64 = 50;
 /// The period over which the commit rate is measured.
 const PERIOD_MS: u64 = 50;
 /// The smallest window for each worker: somewhat more than one read of a socket.
@@ -93,7 +93,7 @@ impl BulkWindow {
 
 /// One connection's use of the [`BulkWindow`].
 #[derive(Debug)]
-pub(in crate::session) struct BulkPublisher {
+pub(super) struct BulkPublisher {
     window: Arc<Mutex<BulkWindow>>,
     id: u64,
     /// The time that the commit of its last batch may take.
@@ -148,7 +148,7 @@ impl BulkPublisher {
         window.wake_next(now_ms);
     }
 
-    pub(in crate::session) fn is_waiting(&self) -> bool {
+    pub(super) fn is_waiting(&self) -> bool {
         self.waits_until_ms.is_some()
     }
 

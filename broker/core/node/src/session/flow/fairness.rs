@@ -8,8 +8,9 @@ use leveret_cluster::is_durable;
 use leveret_replication::session::BULK_BYTES;
 use parking_lot::Mutex;
 
+use super::FlowControl;
 use super::bulk_window::{BulkPublisher, BulkWindow};
-use crate::session::ClientSession;
+use crate::session::publish::{Confirms, ReadBatch};
 
 /// How often a node with bulk publishers reads the cluster's timings, and asks for quiet clients.
 const POLL_INTERVAL_MS: u64 = 200;
@@ -22,7 +23,7 @@ const BURST_BYTES: u64 = 256 << 10;
 /// A leaky bucket of a connection's publishes, as the time at which it is empty. It keeps a quiet
 /// client that sends one large message from waiting behind the bulk publishers.
 #[derive(Debug, Default)]
-pub(in crate::session) struct PublishMeter {
+pub(super) struct PublishMeter {
     empty_ms: u64,
 }
 
@@ -37,7 +38,7 @@ impl PublishMeter {
 }
 
 /// A node's state for its bulk publishers.
-pub(crate) struct Bulk {
+pub(crate) struct Fairness {
     window: Arc<Mutex<BulkWindow>>,
     cluster: Mutex<ClusterLoad>,
 }
@@ -60,9 +61,9 @@ impl ClusterLoad {
     }
 }
 
-impl Bulk {
-    pub(in crate::session) fn new(workers: usize) -> Bulk {
-        Bulk {
+impl Fairness {
+    pub(in crate::session) fn new(workers: usize) -> Fairness {
+        Fairness {
             window: BulkWindow::new(workers),
             cluster: Mutex::default(),
         }
@@ -74,24 +75,29 @@ impl Bulk {
     }
 }
 
-impl ClientSession {
+impl FlowControl {
     /// Counts the submitted batch for replicated groups, before it joins the unconfirmed ones.
-    pub(in crate::session) fn count_bulk_batch(&mut self) {
-        let (mut in_flight, now_ms) = (self.confirms.in_flight(), self.now_ms);
-        in_flight.bytes += self.batch.bytes;
+    pub(in crate::session) fn count_bulk_batch(
+        &mut self,
+        batch: &ReadBatch,
+        confirms: &Confirms,
+        now_ms: u64,
+    ) {
+        let mut in_flight = confirms.in_flight();
+        in_flight.bytes += batch.bytes;
         in_flight.batches += 1;
-        if in_flight.bytes < BULK_BYTES || !self.publish_meter.add(self.batch.bytes, now_ms) {
+        if in_flight.bytes < BULK_BYTES || !self.publish_meter.add(batch.bytes, now_ms) {
             return;
         }
-        let load = self.cluster_load();
+        let load = self.cluster_load(now_ms);
         if now_ms >= load.has_quiet_peer_until_ms
-            && !self.base.scheduler().has_quiet_clients(now_ms)
+            && !self.parts.base.scheduler().has_quiet_clients(now_ms)
         {
             self.bulk = None;
             return;
         }
-        let waits_for_sync = self.batch.sessions.iter().any(|it| is_durable(it.group));
-        let join = || Box::new(BulkPublisher::new(&self.parts.bulk.window));
+        let waits_for_sync = batch.sessions.iter().any(|it| is_durable(it.group));
+        let join = || Box::new(BulkPublisher::new(&self.parts.fairness.window));
         let publisher = self.bulk.get_or_insert_with(join);
         publisher.submitted(
             in_flight,
@@ -103,30 +109,35 @@ impl ClientSession {
 
     /// Frees the committed `bytes` in the window.
     #[inline]
-    pub(in crate::session) fn count_bulk_commit(&mut self, bytes: usize) {
+    pub(in crate::session) fn count_bulk_commit(
+        &mut self,
+        bytes: usize,
+        confirms: &Confirms,
+        now_ms: u64,
+    ) {
         if let Some(publisher) = &mut self.bulk {
-            publisher.committed(bytes, self.confirms.in_flight(), self.now_ms);
+            publisher.committed(bytes, confirms.in_flight(), now_ms);
         }
     }
 
     /// Whether other bulk publishers read before this connection does.
     #[inline]
-    pub(in crate::session) fn awaits_bulk_turn(&mut self) -> bool {
+    pub(super) fn awaits_bulk_turn(&mut self) -> bool {
         self.bulk.take_if(|publisher| publisher.is_idle());
         let publisher = self.bulk.as_mut();
-        publisher.is_some_and(|it| !it.take_turn(self.base.now_ms()))
+        publisher.is_some_and(|it| !it.take_turn(self.parts.base.now_ms()))
     }
 
-    fn cluster_load(&self) -> ClusterLoad {
-        let mut load = self.parts.bulk.cluster.lock();
-        if self.now_ms >= load.next_poll_ms {
-            load.next_poll_ms = self.now_ms + POLL_INTERVAL_MS;
+    fn cluster_load(&self, now_ms: u64) -> ClusterLoad {
+        let mut load = self.parts.fairness.cluster.lock();
+        if now_ms >= load.next_poll_ms {
+            load.next_poll_ms = now_ms + POLL_INTERVAL_MS;
             let timings = self.parts.peers.timings();
             (load.sync, load.round_trip) = (timings.majority_sync(), timings.majority_round_trip());
             self.parts
                 .in_flight_budget
                 .follow_round_trip(load.round_trip);
-            if !self.base.scheduler().has_quiet_clients(self.now_ms) {
+            if !self.parts.base.scheduler().has_quiet_clients(now_ms) {
                 self.parts.peers.ask_for_quiet_clients();
             }
         }

@@ -7,34 +7,16 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::FlowControl;
 use super::read_ahead::{Bounds, Claim, ReadAhead};
 use crate::session::ClientSession;
 use crate::session::driver::{ClientProtocol, Notice, Skimmed};
 
-impl ClientSession {
+impl FlowControl {
     /// Whether the connection only handles the input that a blocked client has left behind.
     #[inline]
     pub fn has_hung_up(&self) -> bool {
-        self.driver.has_hung_up
-    }
-
-    /// Counts and logs publishes that were blocked, and that the connection ends without.
-    #[cold]
-    pub fn note_dropped_publishes(&self, publishes: u64) {
-        if publishes == 0 {
-            return;
-        }
-        let total = self.parts.dropped_publishes.fetch_add(publishes, Relaxed) + publishes;
-        tracing::warn!(
-            connection = self.log_name(),
-            vhost = self.principal.vhost.as_str(),
-            user = self.principal.user.as_str(),
-            publishes,
-            total,
-            "dropped the unread publishes of a blocked connection that has ended; they were not \
-             confirmed, and are lost unless the client sends them again. Publish with confirms, \
-             and stay connected until they arrive"
-        );
+        self.has_hung_up
     }
 }
 
@@ -65,7 +47,7 @@ fn split(protocol: &mut impl ClientProtocol, input: &[u8], bytes_max: usize) -> 
 #[cold]
 pub(in crate::session) fn admit(protocol: &mut impl ClientProtocol, input: &[u8]) -> usize {
     let client = protocol.parts().0;
-    let read_ahead = client.driver.read_ahead.as_deref();
+    let read_ahead = client.flow.read_ahead.as_deref();
     let earlier = read_ahead.map_or(0, ReadAhead::admitted).min(input.len());
     let left = Bounds::of(client, Claim::HangUp).map_or(0, |bounds| bounds.left());
     let bytes_max = earlier.saturating_add(left.try_into().unwrap_or(usize::MAX));
@@ -77,9 +59,9 @@ pub(in crate::session) fn admit(protocol: &mut impl ClientProtocol, input: &[u8]
     }
     let client = protocol.split().0;
     client.note_dropped_publishes(dropped);
-    client.driver.has_hung_up = true;
-    client.driver.read_ahead = Some(ReadAhead::admitting(admitted));
-    client.driver.is_blocked = false;
+    client.flow.has_hung_up = true;
+    client.flow.read_ahead = Some(ReadAhead::admitting(admitted));
+    client.flow.is_blocked = false;
     protocol.notify(Notice::Alarm);
     admitted
 }
@@ -89,4 +71,25 @@ pub(in crate::session) fn admit(protocol: &mut impl ClientProtocol, input: &[u8]
 pub(in crate::session) fn drop_all(protocol: &mut impl ClientProtocol, input: &[u8]) {
     let (_, dropped) = split(protocol, input, 0);
     protocol.parts().0.note_dropped_publishes(dropped);
+}
+
+impl ClientSession {
+    /// Counts and logs publishes that were blocked, and that the connection ends without.
+    #[cold]
+    pub fn note_dropped_publishes(&self, publishes: u64) {
+        if publishes == 0 {
+            return;
+        }
+        let total = self.parts.dropped_publishes.fetch_add(publishes, Relaxed) + publishes;
+        tracing::warn!(
+            connection = self.log_name(),
+            vhost = self.principal.vhost.as_str(),
+            user = self.principal.user.as_str(),
+            publishes,
+            total,
+            "dropped the unread publishes of a blocked connection that has ended; they were not \
+             confirmed, and are lost unless the client sends them again. Publish with confirms, \
+             and stay connected until they arrive"
+        );
+    }
 }

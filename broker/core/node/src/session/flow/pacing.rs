@@ -5,16 +5,17 @@ use leveret_queue::QueueId;
 use leveret_replication::session::BULK_BYTES;
 
 use crate::Submission;
-use crate::session::publish::{Confirms, Publisher};
+use crate::session::Sessions;
+use crate::session::publish::Confirms;
 
 /// The longest pause between two reads, so that heartbeats and methods still get through.
-pub(crate) const PAUSE_MS_MAX: u64 = 500;
+pub(super) const PAUSE_MS_MAX: u64 = 500;
 /// How long after a settlement a connection counts as a consumer. A pause would delay its acks.
 const CONSUMER_MS: u64 = 1000;
 
 /// A connection's window and pause. A standalone node sets neither.
 #[derive(Debug, Default)]
-pub(crate) struct Pacing {
+pub(super) struct Pacing {
     /// The sum of the windows of the groups in the last batch with publishes.
     window: Option<usize>,
     /// The queue that pauses the connection, and the latest end of that pause.
@@ -25,15 +26,15 @@ pub(crate) struct Pacing {
 impl Pacing {
     /// Records one part of a batch. `is_first` says that no earlier part had publishes.
     #[inline]
-    pub(crate) fn note(
+    pub(super) fn note(
         &mut self,
-        publisher: &Publisher,
+        parts: &Sessions,
         group: GroupId,
         submission: &Submission<'_>,
         is_first: bool,
         now_ms: u64,
     ) {
-        let Some(session) = publisher.queues.session(group) else {
+        let Some(session) = parts.queues.session(group) else {
             return;
         };
         if !submission.settles.is_empty() {
@@ -54,16 +55,16 @@ impl Pacing {
 
     /// Whether the connection has used its window.
     #[inline]
-    pub(crate) fn is_full(&self, confirms: &Confirms) -> bool {
+    pub(super) fn is_full(&self, confirms: &Confirms) -> bool {
         self.window.is_some_and(|window| confirms.fills(window))
     }
 
     /// Whether a queue still pauses the connection.
     #[inline]
-    pub(crate) fn is_paused(&mut self, publisher: &Publisher) -> bool {
+    pub(super) fn is_paused(&mut self, parts: &Sessions) -> bool {
         self.paused = self.paused.filter(|&(group, queue, until_ms)| {
-            let session = publisher.queues.session(group);
-            publisher.base.now_ms() < until_ms
+            let session = parts.queues.session(group);
+            parts.base.now_ms() < until_ms
                 && session.is_some_and(|it| it.paused_queue(std::iter::once(queue)).is_some())
         });
         self.paused.is_some()

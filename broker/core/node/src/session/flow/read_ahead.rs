@@ -50,10 +50,10 @@ impl Bounds<'_> {
     pub(super) fn of(client: &ClientSession, claim: Claim) -> Option<Bounds<'_>> {
         // Without a majority, nothing can be committed. A mover's source still has its messages, so
         // each of its reconnects would add copies.
-        if client.alarms().minority() || claim == Claim::HangUp && client.is_mover() {
+        if client.alarms().minority() || claim == Claim::HangUp && client.principal.is_mover {
             return None;
         }
-        let vhost = client.driver.vhost_block.as_deref();
+        let vhost = client.flow.vhost_block.as_deref();
         let vhost = vhost.and_then(BlockState::applying_block);
         // Later jobs have the allowance of a blocked virtual host.
         if vhost.is_some_and(|block| claim == Claim::LaterJob || block.is_overrun()) {
@@ -61,7 +61,7 @@ impl Bounds<'_> {
         }
         let divisor = if claim == Claim::FirstJob { 1 } else { 2 };
         let of_alarm = &client.base.blocker.admitted_bytes;
-        let has_alarm = client.driver.alarm.is_some();
+        let has_alarm = client.flow.alarm.is_some();
         Some(Bounds([
             has_alarm.then_some((of_alarm, ALARM_BYTES_MAX / divisor)),
             vhost.map(|block| (&block.admitted_bytes, VHOST_BYTES_MAX / divisor)),
@@ -102,7 +102,7 @@ enum Reservation {
 
 /// A connection's state during one alarm, or one block of its virtual host.
 #[derive(Debug, Default)]
-pub(in crate::session) struct ReadAhead {
+pub(super) struct ReadAhead {
     /// The length of the unparsed input that has been skimmed. It may end beyond the input.
     skimmed: usize,
     /// The skimmed input ends with an ack, and is not admitted yet.
@@ -149,7 +149,7 @@ impl ReadAhead {
     }
 
     /// Records that the protocol has parsed `bytes` of the input.
-    pub(in crate::session) fn advance(&mut self, bytes: usize) {
+    pub(super) fn advance(&mut self, bytes: usize) {
         self.admitted = self.admitted.saturating_sub(bytes);
         self.skimmed = self.skimmed.saturating_sub(bytes);
         self.seen = self.seen.saturating_sub(bytes);
@@ -237,13 +237,13 @@ impl ReadAhead {
 pub(in crate::session) fn search(protocol: &mut impl ClientProtocol, input: &[u8]) -> Search {
     let channels = each(protocol.parts().1);
     let jobs: usize = channels.map(SessionChannel::held_deliveries).sum();
-    if jobs == 0 || protocol.parts().0.has_hung_up() {
+    if jobs == 0 || protocol.parts().0.flow.has_hung_up() {
         return Search::Stopped;
     }
     let mut state = protocol
         .split()
         .0
-        .driver
+        .flow
         .read_ahead
         .take()
         .unwrap_or_else(|| {
@@ -266,6 +266,6 @@ pub(in crate::session) fn search(protocol: &mut impl ClientProtocol, input: &[u8
     } else {
         Search::Stopped
     };
-    client.driver.read_ahead = Some(state);
+    client.flow.read_ahead = Some(state);
     search
 }

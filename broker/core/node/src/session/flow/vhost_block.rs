@@ -13,18 +13,21 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use leveret_amqp_codec::PropertiesRef;
 use leveret_queue::FIXED_OVERHEAD_BYTES;
-use leveret_topology::{Budget, Publication, QueueInfo, Routing};
+use leveret_topology::{Budget, Name, OwnerId, Publication, QueueInfo, Routing};
 
+use super::FlowControl;
 use crate::Attributes;
 use crate::base::alarms::vhosts::{ALLOWANCE_BYTES, VhostBlock};
 use crate::session::channels::each;
 use crate::session::driver::{ClientProtocol, Notice};
-use crate::session::{ClientSession, SessionChannel};
+use crate::session::{Principal, SessionChannel};
 
 /// A connection's state during one block of its virtual host.
 #[derive(Debug)]
-pub(in crate::session) struct BlockState {
+pub(super) struct BlockState {
     block: Arc<VhostBlock>,
+    vhost: Name,
+    connection: OwnerId,
     is_consumer: bool,
     /// The round of the last review; 0 before the first.
     round: u64,
@@ -43,9 +46,11 @@ pub(in crate::session) struct BlockState {
 }
 
 impl BlockState {
-    fn new(block: Arc<VhostBlock>) -> Box<BlockState> {
+    fn new(block: Arc<VhostBlock>, vhost: &Name, connection: OwnerId) -> Box<BlockState> {
         Box::new(BlockState {
             block,
+            vhost: vhost.clone(),
+            connection,
             is_consumer: false,
             round: 0,
             allowance_round: 0,
@@ -73,27 +78,28 @@ impl BlockState {
     }
 }
 
-impl ClientSession {
+impl FlowControl {
     /// Looks up the block of the session's virtual host. The HTTP API checks it by itself.
-    pub(in crate::session) fn load_vhost_block(&mut self) {
-        let blocks = &self.base.blocker.vhosts;
-        self.driver.vhost_blocks_version = blocks.version();
-        let block = blocks.get(&self.principal.vhost);
-        let block = block.filter(|_| !self.principal.ignores_alarms);
-        let known = self.driver.vhost_block.take();
+    pub(super) fn load_vhost_block(&mut self, principal: &Principal, connection: OwnerId) {
+        let blocks = &self.parts.base.blocker.vhosts;
+        self.vhost_blocks_version = blocks.version();
+        let block = blocks.get(&principal.vhost);
+        let block = block.filter(|_| !principal.ignores_alarms);
+        let known = self.vhost_block.take();
         let current = known.as_ref().map(|known| Arc::as_ptr(&known.block));
         if current != block.as_ref().map(Arc::as_ptr) {
-            self.driver.read_ahead = None;
+            self.read_ahead = None;
         }
-        self.driver.vhost_block = block.map(|block| match known {
+        self.vhost_block = block.map(|block| match known {
             Some(known) if Arc::ptr_eq(&known.block, &block) => known,
-            _ => BlockState::new(block),
+            _ => BlockState::new(block, &principal.vhost, connection),
         });
     }
 
     /// The queues that a publish would reach, if they are known. The publish checks permissions.
     fn preview_route(
         &self,
+        vhost: &str,
         exchange: &[u8],
         key: &[u8],
         properties: Option<&[u8]>,
@@ -108,9 +114,12 @@ impl ClientSession {
             routing_keys: &[key],
             attributes: &Attributes::new(&parsed),
         };
-        let (vhost, exchange) = (&self.principal.vhost, String::from_utf8_lossy(exchange));
+        let exchange = String::from_utf8_lossy(exchange);
         let mut routing = Routing::new(vhost, &exchange, publication);
-        let is_complete = (self.base).complete_routing(&mut routing, &mut Budget::default());
+        let is_complete = self
+            .parts
+            .base
+            .complete_routing(&mut routing, &mut Budget::default());
         (is_complete && (routing.is_stable || properties.is_some())).then_some(routing.queues)
     }
 
@@ -119,8 +128,8 @@ impl ClientSession {
     #[inline]
     pub(in crate::session) fn earn_allowance(&mut self, content: usize) {
         let bytes = content + FIXED_OVERHEAD_BYTES as usize;
-        self.driver.largest_delivery = self.driver.largest_delivery.max(bytes);
-        if let Some(state) = &self.driver.vhost_block {
+        self.largest_delivery = self.largest_delivery.max(bytes);
+        if let Some(state) = &self.vhost_block {
             state.earned.fetch_add(bytes as i64, Relaxed);
             if !state.is_spared {
                 self.outbox.wake();
@@ -133,7 +142,7 @@ impl ClientSession {
     #[inline]
     pub(in crate::session) fn spend_allowance(&mut self, messages: usize, content: usize) {
         let bytes = content + messages * FIXED_OVERHEAD_BYTES as usize;
-        match &mut self.driver.vhost_block {
+        match &mut self.vhost_block {
             None => {}
             Some(state) if state.is_spared => {
                 let beyond = bytes.saturating_sub(state.allowance);
@@ -148,21 +157,18 @@ impl ClientSession {
     }
 
     /// Decides whether the connection is spared. Returns whether a new round has begun.
-    fn renew_allowance(&mut self, unacked: usize, consumes: bool) -> bool {
-        let Some(state) = &mut self.driver.vhost_block else {
+    /// `mover` is the connection name of a shovel, a link or a migration.
+    fn renew_allowance(&mut self, unacked: usize, consumes: bool, mover: Option<&str>) -> bool {
+        let Some(state) = &mut self.vhost_block else {
             return false;
         };
         // Channels keep no sizes, so the largest delivery stands for each one that is held.
-        let held = |count: usize| count.saturating_mul(self.driver.largest_delivery) as i64;
+        let held = |count: usize| count.saturating_mul(self.largest_delivery) as i64;
         if state.round == 0 {
             state.earned.fetch_max(held(unacked), Relaxed);
         }
-        if self.is_mover
-            && !state.is_paired
-            && let Some(name) = self
-                .info
-                .as_ref()
-                .and_then(|info| info.client_name.as_ref())
+        if !state.is_paired
+            && let Some(name) = mover
             && let Some(shared) = state.block.mover_earnings(name, consumes)
         {
             shared.fetch_add(state.earned.load(Relaxed), Relaxed);
@@ -182,30 +188,30 @@ impl ClientSession {
             (state.allowance_round, state.allowance) = (allowance_round, ALLOWANCE_BYTES);
         }
         state.is_spared = state.may_publish();
-        let may_be_spared = state.is_consumer || self.is_mover || state.earned.load(Relaxed) > 0;
+        let may_be_spared = state.is_consumer || mover.is_some() || state.earned.load(Relaxed) > 0;
         if may_be_spared && !state.is_spared {
-            state.block.wake_later(self.id, &self.outbox, None);
+            state.block.wake_later(state.connection, &self.outbox, None);
         }
         is_new_round
     }
 
     /// Whether the virtual host is above `max-bytes`, even if this connection is spared.
     pub fn is_above_max_bytes(&self) -> bool {
-        self.driver.vhost_block.is_some()
+        self.vhost_block.is_some()
     }
 
     /// Whether the virtual host is above `max-bytes`, and no resource alarm applies.
     pub fn has_exemptions(&self) -> bool {
-        self.is_above_max_bytes() && self.driver.alarm.is_none()
+        self.is_above_max_bytes() && self.alarm.is_none()
     }
 
     /// Whether a publish passes although `max-bytes` blocks the connection. If not, the driver asks
     /// again later. Without `properties`, a route that depends on them is not exempt.
     pub fn is_exempt(&self, exchange: &[u8], key: &[u8], properties: Option<&[u8]>) -> bool {
-        let (Some(state), None) = (&self.driver.vhost_block, &self.driver.alarm) else {
+        let (Some(state), None) = (&self.vhost_block, &self.alarm) else {
             return false;
         };
-        let Some(queues) = self.preview_route(exchange, key, properties) else {
+        let Some(queues) = self.preview_route(&state.vhost, exchange, key, properties) else {
             return false;
         };
         let block = &state.block;
@@ -213,7 +219,7 @@ impl ClientSession {
         let fits = undrained.is_none() && state.exempt_bytes > 0 && !block.is_overrun();
         let is_exempt = queues.is_empty() || fits;
         if !is_exempt {
-            block.wake_later(self.id, &self.outbox, undrained);
+            block.wake_later(state.connection, &self.outbox, undrained);
         }
         is_exempt
     }
@@ -223,8 +229,8 @@ impl ClientSession {
 #[inline]
 pub(in crate::session) fn follow(protocol: &mut impl ClientProtocol) {
     let client = protocol.parts().0;
-    let is_outdated = client.driver.vhost_blocks_version != client.base.blocker.vhosts.version();
-    if (is_outdated || client.driver.vhost_block.is_some()) && client.is_open() {
+    let is_outdated = client.flow.vhost_blocks_version != client.base.blocker.vhosts.version();
+    if (is_outdated || client.flow.vhost_block.is_some()) && client.is_open() {
         review(protocol, is_outdated);
     }
 }
@@ -236,13 +242,15 @@ fn review(protocol: &mut impl ClientProtocol, is_outdated: bool) {
         .sum();
     let consumes = each(protocol.parts().1).any(SessionChannel::has_consumers_or_unacked);
     let client = protocol.split().0;
-    let had_alarm = client.alarm().is_some();
+    let had_alarm = client.flow.alarm().is_some();
     if is_outdated {
-        client.load_vhost_block();
+        client.flow.load_vhost_block(&client.principal, client.id);
     }
-    let is_new_round = client.renew_allowance(unacked, consumes);
-    if client.alarm().is_some() != had_alarm || had_alarm && is_new_round {
-        client.retry_blocked_publish();
+    let mover = client.info.as_ref().filter(|_| client.principal.is_mover);
+    let mover = mover.and_then(|info| info.client_name.as_deref());
+    let is_new_round = client.flow.renew_allowance(unacked, consumes, mover);
+    if client.flow.alarm().is_some() != had_alarm || had_alarm && is_new_round {
+        client.flow.retry_blocked_publish();
         protocol.notify(Notice::Alarm);
     }
 }

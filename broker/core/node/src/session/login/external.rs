@@ -1,6 +1,6 @@
 //! Logins and permission checks that go through external authentication backends.
 //!
-//! A method that needs a backend waits as it does for another node (see [`crate::session::request`]): the
+//! A method that needs a backend waits as it does for another node (see `request.rs`): the
 //! connection reads no further, and the handler runs again when the answer has arrived.
 
 use std::sync::Arc;
@@ -10,9 +10,11 @@ use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Rechecks, Revoked, T
 use leveret_topology::{ExternalPermissions, Refusal};
 use parking_lot::Mutex;
 
+use super::LoginState;
 use crate::clients::outbox::{CloseCause, Event};
-use crate::clients::pending_reply::{Answer, PendingReply, Question};
+use crate::clients::pending_reply::Answer;
 use crate::session::fault::CREDENTIAL_EXPIRED;
+use crate::session::request::Request;
 use crate::session::{ClientSession, Fault, Peer};
 
 /// The state of a connection on a node with external backends.
@@ -26,8 +28,8 @@ pub(crate) struct External {
     /// The id of an MQTT client.
     client_id: Option<String>,
     identity: Option<Arc<Identity>>,
-    /// The request that the current method waits for. Dropping it cancels the request.
-    request: Option<Task<()>>,
+    /// The call to a backend that the current request waits for. Dropping it cancels the call.
+    call: Option<Task<()>>,
     /// The outcome of a login or of a token's replacement, until the handler takes it.
     outcome: Arc<Mutex<Option<Result<Identity, Denial>>>>,
     /// Closes the connection when its token expires.
@@ -50,7 +52,7 @@ impl External {
             vhost: None,
             client_id: None,
             identity: None,
-            request: None,
+            call: None,
             outcome: Arc::default(),
             expiry: None,
             rechecks: None,
@@ -59,27 +61,29 @@ impl External {
     }
 }
 
-impl ClientSession {
+impl LoginState {
     pub(in crate::session) fn identity(&self) -> Option<Arc<Identity>> {
         self.external.as_ref()?.identity.clone()
     }
 
     /// Tells the backends what a client names before its login.
-    pub fn announce_login(&mut self, vhost: &str, client_id: Option<&str>) {
+    pub fn announce(&mut self, vhost: &str, client_id: Option<&str>) {
         if let Some(external) = &mut self.external {
             external.vhost = Some(vhost.to_owned());
             external.client_id = client_id.map(str::to_owned);
         }
     }
 
-    /// Runs `request` on the backends' thread, and suspends the handler until it is done.
-    fn wait_for(&mut self, request: impl Future<Output = ()> + Send + 'static) -> Fault {
-        // After a wait of this kind the handler reads the metadata again.
-        let reply = PendingReply::new(Question::Metadata, Arc::clone(&self.outbox));
-        self.asked.push(Arc::clone(&reply));
+    /// Runs `call` on the backends' thread, and suspends the handler until it is done.
+    fn wait_for(
+        &mut self,
+        request: &mut Request,
+        call: impl Future<Output = ()> + Send + 'static,
+    ) -> Fault {
+        let reply = request.suspend(&self.outbox);
         if let Some(external) = &mut self.external {
-            external.request = Some(external.auth.spawn(async move {
-                request.await;
+            external.call = Some(external.auth.spawn(async move {
+                call.await;
                 reply.answer(Answer::Ended);
             }));
         }
@@ -89,6 +93,7 @@ impl ClientSession {
     /// Logs in through the chain, or replaces the token of the `current` identity.
     fn obtain_identity(
         &mut self,
+        request: &mut Request,
         user: &str,
         secret: Option<&[u8]>,
         current: Option<Arc<Identity>>,
@@ -105,7 +110,7 @@ impl ClientSession {
             return Ok(outcome);
         }
         let login = Login {
-            host: self.base.clone(),
+            host: self.parts.base.clone(),
             protocol: external.protocol,
             user: user.to_owned(),
             secret: secret.map(<[u8]>::to_vec),
@@ -115,7 +120,7 @@ impl ClientSession {
             is_remote: !external.peer.within,
         };
         let (auth, slot) = (Arc::clone(&external.auth), Arc::clone(&external.outcome));
-        Err(self.wait_for(async move {
+        Err(self.wait_for(request, async move {
             let outcome = match current {
                 Some(current) => current.renew(login).await,
                 None => auth.log_in(login).await,
@@ -127,10 +132,11 @@ impl ClientSession {
     /// Logs in through the chain. Returns the user's name, and whether it is an impersonator.
     pub(super) fn log_in_externally(
         &mut self,
+        request: &mut Request,
         user: &str,
         secret: Option<&[u8]>,
     ) -> Result<Result<(String, bool), String>, Fault> {
-        Ok(match self.obtain_identity(user, secret, None)? {
+        Ok(match self.obtain_identity(request, user, secret, None)? {
             Ok(identity) => Ok((identity.name().to_owned(), is_impersonator(&identity))),
             Err(denial) => Err(denial.to_string()),
         })
@@ -147,30 +153,6 @@ impl ClientSession {
             return None;
         }
         identity.permissions()
-    }
-
-    /// Runs permission checks against the metadata. `check` must be safe to repeat.
-    ///
-    /// # Errors
-    /// The refusal, or a fault that waits for a backend.
-    pub(in crate::session) fn authorized<R>(
-        &mut self,
-        check: impl FnOnce(&ClientSession) -> Result<R, Refusal>,
-    ) -> Result<R, Fault> {
-        let Some(identity) = self.identity() else {
-            return Ok(check(self)?);
-        };
-        let result = check(self);
-        if identity.has_unresolved() {
-            // A failure is logged, and the rerun finds the last decision or a refusal.
-            return Err(self.wait_for(async move { drop(identity.resolve().await) }));
-        }
-        identity.trim();
-        if result.is_err() {
-            // The backend may allow the client's next attempt.
-            identity.forget_refusals();
-        }
-        Ok(result?)
     }
 
     /// Arranges for the connection to close when its token expires.
@@ -196,6 +178,27 @@ impl ClientSession {
             external.rechecks = Rechecks::start(&external.auth, identity, move || outbox.wake());
         }
     }
+
+    /// Restarts the expiry, the rechecks and the decisions after a renewal of the login.
+    pub(super) fn restart_external_checks(&mut self) {
+        if let (Some(identity), Some(external)) = (self.identity(), &mut self.external) {
+            identity.expire_decisions();
+            external.revoked = None;
+        }
+        self.close_at_expiry();
+        self.start_rechecks();
+    }
+
+    /// The backend's refusals whose consumers have not been stopped yet.
+    pub(super) fn revoked(&self) -> Option<&Revoked> {
+        self.external.as_ref()?.revoked.as_ref()
+    }
+
+    pub(super) fn forget_revoked(&mut self) {
+        if let Some(external) = &mut self.external {
+            external.revoked = None;
+        }
+    }
 }
 
 fn is_impersonator(identity: &Identity) -> bool {
@@ -203,16 +206,47 @@ fn is_impersonator(identity: &Identity) -> bool {
 }
 
 impl ClientSession {
+    /// Runs permission checks against the metadata. `check` must be safe to repeat.
+    ///
+    /// # Errors
+    /// The refusal, or a fault that waits for a backend.
+    pub(in crate::session) fn authorized<R>(
+        &mut self,
+        check: impl FnOnce(&ClientSession) -> Result<R, Refusal>,
+    ) -> Result<R, Fault> {
+        let Some(identity) = self.login.identity() else {
+            return Ok(check(self)?);
+        };
+        let result = check(self);
+        if identity.has_unresolved() {
+            // A failure is logged, and the rerun finds the last decision or a refusal.
+            let resolve = async move { drop(identity.resolve().await) };
+            return Err(self.login.wait_for(&mut self.request, resolve));
+        }
+        identity.trim();
+        if result.is_err() {
+            // The backend may allow the client's next attempt.
+            identity.forget_refusals();
+        }
+        Ok(result?)
+    }
+
     /// Replaces the client's token, if it has one.
     ///
     /// # Errors
     /// 530 if the new token is refused.
     pub(super) fn replace_token(&mut self, secret: &[u8]) -> Result<(), Fault> {
-        let Some(current) = self.identity().filter(|identity| identity.has_token()) else {
+        let Some(current) = self
+            .login
+            .identity()
+            .filter(|identity| identity.has_token())
+        else {
             return Ok(());
         };
         let user = current.name().to_owned();
-        let renewed = self.obtain_identity(&user, Some(secret), Some(current))?;
+        let renewed =
+            self.login
+                .obtain_identity(&mut self.request, &user, Some(secret), Some(current))?;
         let identity = renewed.map_err(|denial| {
             tracing::info!(
                 connection = self.log_name(),
@@ -227,48 +261,27 @@ impl ClientSession {
         Ok(())
     }
 
-    /// Restarts the expiry, the rechecks and the decisions after a renewal of the login.
-    pub(super) fn restart_external_checks(&mut self) {
-        if let (Some(identity), Some(external)) = (self.identity(), &mut self.external) {
-            identity.expire_decisions();
-            external.revoked = None;
-        }
-        self.close_at_expiry();
-        self.start_rechecks();
-    }
-
     /// Advances the backend's rechecks. Returns whether a round has ended with refusals. `check`
     /// runs the checks of all that the connection holds.
     pub(super) fn poll_backend(
         &mut self,
         check: impl FnOnce(&ClientSession, &dyn ExternalPermissions),
     ) -> bool {
-        let Some(mut rechecks) = (self.external.as_mut()).and_then(|own| own.rechecks.take())
+        let Some(mut rechecks) = (self.login.external.as_mut()).and_then(|own| own.rechecks.take())
         else {
             return false;
         };
         let revoked = rechecks.poll(|held| check(self, held));
         if revoked.is_some() {
             // A cached route skips the check, which also marks its permission as in use.
-            self.routes.clear();
+            self.publisher.routes.clear();
         }
         let revoked = revoked.filter(|revoked| !revoked.is_empty());
         let has_revoked = revoked.is_some();
-        if let Some(external) = &mut self.external {
+        if let Some(external) = &mut self.login.external {
             external.rechecks = Some(rechecks);
             external.revoked = revoked.or(external.revoked.take());
         }
         has_revoked
-    }
-
-    /// The backend's refusals whose consumers have not been stopped yet.
-    pub(super) fn revoked(&self) -> Option<&Revoked> {
-        self.external.as_ref()?.revoked.as_ref()
-    }
-
-    pub(super) fn forget_revoked(&mut self) {
-        if let Some(external) = &mut self.external {
-            external.revoked = None;
-        }
     }
 }

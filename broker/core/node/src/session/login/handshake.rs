@@ -1,4 +1,4 @@
-//! The start of a session: the login, and the opening of a virtual host.
+//! The first login: what is known of the client before it, and the check of its credentials.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,14 +7,15 @@ use std::sync::atomic::Ordering;
 use leveret_amqp_codec::ReplyCode;
 use leveret_net::{ConnectionSlot, Locality};
 use leveret_stats::{OldLogin, ProtocolName, Turn};
-use leveret_topology::{Actor, GUEST, INTERNAL_USER, Name, Topology};
+use leveret_topology::{GUEST, INTERNAL_USER, Name};
 
-use crate::clients::connections::{Fact, Traffic, listener_of};
-use crate::clients::pending_reply::{Answer, PendingReply, Question};
-use crate::metadata::restore_hold::check_not_held;
+use super::LoginState;
+use crate::ConnectionInfo;
+use crate::clients::connections::{Fact, listener_of};
+use crate::clients::pending_reply::Answer;
 use crate::session::diagnostics::events;
+use crate::session::request::Request;
 use crate::session::{ClientSession, Ending, Fault, RefusedStep};
-use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
 #[derive(Debug, Clone)]
@@ -58,62 +59,6 @@ pub enum Credentials {
     Malformed,
 }
 
-/// The results of a protocol's handshake, which listings and events show.
-#[derive(Debug, Default)]
-pub struct Negotiated<'a> {
-    /// The name that the client gave its connection.
-    pub client_name: Option<&'a str>,
-    /// The client's properties, as a JSON object.
-    pub client_properties: Option<&'a str>,
-    /// The value of `{client_id}` in topic permissions.
-    pub client_id: Option<&'a str>,
-    /// The channel limit; 0 means none.
-    pub channel_max: u16,
-    /// The maximum frame size in bytes; 0 means none.
-    pub frame_max: u32,
-    /// The heartbeat interval in seconds; 0 means none.
-    pub heartbeat_s: u16,
-    /// The client accepts a notice of a consumer that the broker cancels.
-    pub cancel_notify: bool,
-    /// The client accepts a notice of an alarm.
-    pub blocked_notify: bool,
-}
-
-impl Negotiated<'_> {
-    /// The client's properties with its id, where RabbitMQ lists that.
-    fn listed_properties(&self) -> Box<str> {
-        let given = self.client_properties.unwrap_or("{}");
-        let Some(id) = self.client_id else {
-            return given.into();
-        };
-        let mut fields: serde_json::Map<_, _> = serde_json::from_str(given).unwrap_or_default();
-        fields.insert("client_id".to_owned(), id.into());
-        serde_json::Value::Object(fields).to_string().into()
-    }
-}
-
-/// Why [`ClientSession::open_vhost`] has not succeeded.
-#[derive(Debug)]
-pub enum OpenError {
-    /// The virtual host does not exist, or the user has no access to it.
-    Denied(Fault),
-    /// A limit or the node's state refuses the connection, or the request waits.
-    Unavailable(Fault),
-}
-
-impl OpenError {
-    fn fault(&self) -> &Fault {
-        let (OpenError::Denied(fault) | OpenError::Unavailable(fault)) = self;
-        fault
-    }
-}
-
-impl<F: Into<Fault>> From<F> for OpenError {
-    fn from(fault: F) -> OpenError {
-        OpenError::Unavailable(fault.into())
-    }
-}
-
 /// The state of a session that is not open yet.
 #[derive(Debug)]
 pub(in crate::session) struct Opening {
@@ -131,7 +76,7 @@ pub(in crate::session) struct Opening {
     pub turn: Option<Turn>,
 }
 
-impl ClientSession {
+impl LoginState {
     /// The client's transport details, until the session is open.
     pub fn peer(&self) -> Option<&Peer> {
         Some(&self.opening.as_ref()?.peer)
@@ -149,7 +94,7 @@ impl ClientSession {
         self.opening.as_ref()?.certificate_client_id.as_deref()
     }
 
-    /// Sets [`ClientSession::certificate_client_id`]. The transport calls this.
+    /// Sets [`Self::certificate_client_id`]. The transport calls this.
     pub fn set_certificate_client_id(&mut self, name: Option<String>) {
         if let Some(opening) = &mut self.opening {
             opening.certificate_client_id = name;
@@ -187,6 +132,7 @@ impl ClientSession {
             .as_ref()
             .ok_or("the connection has already logged in")?;
         let login = self
+            .parts
             .protocols()
             .anonymous_login(listener_of(opening.protocol));
         let (user, password) = login.ok_or("anonymous logins are turned off")?;
@@ -204,7 +150,7 @@ impl ClientSession {
         let locality = self
             .peer()
             .map_or(Locality::OtherHost, |peer| peer.locality);
-        locality.admit(&self.base.config.access, user, password)
+        locality.admit(&self.parts.base.config.access, user, password)
     }
 
     /// Whether the login may carry a token, which is much longer than a password.
@@ -217,6 +163,143 @@ impl ClientSession {
             .is_some_and(|auth| is_in_process || auth.accepts_tokens())
     }
 
+    /// Returns the user's name, and either whether it is an impersonator or why it is refused.
+    fn identify(
+        &mut self,
+        request: &mut Request,
+        peer: &Peer,
+        user: &str,
+        secret: Option<&[u8]>,
+    ) -> Result<(String, Result<bool, String>), Fault> {
+        // A link whose local URI has a user and no password acts with that user's permissions.
+        let secret = secret.filter(|it| !(it.is_empty() && peer.trusted && !peer.for_http));
+        let known = if user == INTERNAL_USER && peer.trusted {
+            // A shovel forwards messages that other users published.
+            Ok((user.to_owned(), true))
+        } else if self.external.is_some() {
+            self.log_in_externally(request, user, secret)?
+        } else if let Some(password) = secret.filter(|_| !peer.within) {
+            self.log_in_throttled(request, peer.peer.ip(), user, password)?
+        } else {
+            self.log_in_stored_user(user, secret)
+        };
+        Ok(match known {
+            Ok((user, impersonator)) => {
+                let admitted = self.check_locality(&user, secret.unwrap_or_default());
+                if let Some(secret) = secret.filter(|_| admitted.is_ok()) {
+                    self.note_password(None, &user, secret);
+                }
+                (user, admitted.map(|()| impersonator))
+            }
+            Err(why) => (leveret_auth::printable_name(user).to_owned(), Err(why)),
+        })
+    }
+
+    /// Records which of a stored user's passwords the client has, if `secret` is one of them.
+    /// `info` is the connection's entry, if the session is open.
+    pub(super) fn note_password(
+        &mut self,
+        info: Option<&ConnectionInfo>,
+        user: &str,
+        secret: &[u8],
+    ) {
+        let topology = self.parts.base.topology();
+        let stored = topology.user(user);
+        let Some(password_id) = stored.and_then(|stored| Some(stored.hash_of(secret)?.id())) else {
+            return;
+        };
+        let is_old = stored.is_some_and(|stored| stored.is_old_password(password_id));
+        drop(topology);
+        if let Some(info) = info {
+            info.password_id.store(password_id, Ordering::Relaxed);
+        } else if let Some(opening) = &mut self.opening {
+            opening.password_id = password_id;
+            if is_old && !opening.peer.within {
+                let login = OldLogin {
+                    user: user.to_owned(),
+                    password_id,
+                    protocol: opening.protocol.family(),
+                    from: opening.peer.peer.ip().to_canonical(),
+                };
+                let old_logins = &self.parts.base.logins().with_old_password;
+                old_logins.record(login, self.parts.base.now_ms());
+            }
+        }
+    }
+
+    /// Returns the user's name, and whether it is an impersonator.
+    pub(super) fn log_in_stored_user(
+        &self,
+        user: &str,
+        password: Option<&[u8]>,
+    ) -> Result<(String, bool), String> {
+        let topology = self.parts.base.topology();
+        if let Some(password) = password {
+            topology.authenticate(user, password)?;
+        }
+        match topology.user(user) {
+            Some(found) if user != INTERNAL_USER => {
+                Ok((user.to_owned(), found.has_tag("impersonator")))
+            }
+            _ => Err(format!("user '{user}' - invalid credentials")),
+        }
+    }
+
+    /// Like [`Self::log_in_stored_user`], under the login throttle, which can suspend the
+    /// handler.
+    fn log_in_throttled(
+        &mut self,
+        request: &mut Request,
+        from: IpAddr,
+        user: &str,
+        password: &[u8],
+    ) -> Result<Result<(String, bool), String>, Fault> {
+        let attempt = (from, user, password);
+        let mut turn = self
+            .opening
+            .as_mut()
+            .and_then(|opening| opening.turn.take());
+        if turn.is_none() {
+            turn = self
+                .parts
+                .base
+                .logins()
+                .guesses
+                .take_turn(attempt, self.parts.base.now_ms());
+            if let Some(turn) = turn.filter(|turn| !turn.wait.is_zero()) {
+                return Err(self.wait_for_turn(request, turn));
+            }
+        }
+        if turn.is_some_and(|turn| !turn.may_verify) {
+            return Ok(Err(format!(
+                "user '{user}' - {}",
+                leveret_auth::Denial::Throttled
+            )));
+        }
+        let known = self.log_in_stored_user(user, Some(password));
+        self.parts
+            .base
+            .logins()
+            .guesses
+            .record(attempt, known.is_ok(), self.parts.base.now_ms());
+        Ok(known)
+    }
+
+    /// Suspends the handler until its `turn`.
+    fn wait_for_turn(&mut self, request: &mut Request, turn: Turn) -> Fault {
+        if let Some(opening) = &mut self.opening {
+            opening.turn = Some(turn);
+        }
+        let reply = request.suspend(&self.outbox);
+        leveret_host::spawn(async move {
+            tokio::time::sleep(turn.wait).await;
+            reply.answer(Answer::Ended);
+        });
+        Fault::wait()
+    }
+}
+
+impl ClientSession {
     /// Authenticates the client. `mechanism` is a name for logs and listings.
     ///
     /// # Errors
@@ -226,7 +309,11 @@ impl ClientSession {
         mechanism: &'static str,
         credentials: Credentials,
     ) -> Result<(), Fault> {
-        let opening = self.opening.as_deref().filter(|it| it.login.is_none());
+        let opening = self
+            .login
+            .opening
+            .as_deref()
+            .filter(|it| it.login.is_none());
         let Some((peer, protocol)) = opening.map(|it| (it.peer.clone(), it.protocol)) else {
             return Err(Fault::hard(
                 ReplyCode::NotAllowed,
@@ -234,14 +321,24 @@ impl ClientSession {
             ));
         };
         let (user, outcome) = match (credentials, &peer.certificate_name) {
-            (Credentials::Secret(user, secret), _) => self.identify(&peer, &user, Some(&secret))?,
-            (Credentials::Certificate, Some(user)) => self.identify(&peer, user, None)?,
+            (Credentials::Secret(user, secret), _) => {
+                self.login
+                    .identify(&mut self.request, &peer, &user, Some(&secret))?
+            }
+            (Credentials::Certificate, Some(user)) => {
+                self.login.identify(&mut self.request, &peer, user, None)?
+            }
             (Credentials::Certificate, None) => (
                 String::new(),
                 Err("no user name in a client certificate".into()),
             ),
-            (Credentials::Anonymous, _) => match self.anonymous_login() {
-                Ok((user, password)) => self.identify(&peer, &user, Some(password.as_bytes()))?,
+            (Credentials::Anonymous, _) => match self.login.anonymous_login() {
+                Ok((user, password)) => self.login.identify(
+                    &mut self.request,
+                    &peer,
+                    &user,
+                    Some(password.as_bytes()),
+                )?,
                 Err(why) => (String::new(), Err(why.into())),
             },
             (Credentials::Malformed, _) => (String::new(), Err("malformed SASL response".into())),
@@ -262,296 +359,9 @@ impl ClientSession {
             );
             Fault::hard(ReplyCode::AccessRefused, text)
         })?;
-        if let Some(opening) = &mut self.opening {
+        if let Some(opening) = &mut self.login.opening {
             opening.login = Some((Name::from(user), mechanism));
         }
         Ok(())
     }
-
-    /// Returns the user's name, and either whether it is an impersonator or why it is refused.
-    fn identify(
-        &mut self,
-        peer: &Peer,
-        user: &str,
-        secret: Option<&[u8]>,
-    ) -> Result<(String, Result<bool, String>), Fault> {
-        // A link whose local URI has a user and no password acts with that user's permissions.
-        let secret = secret.filter(|it| !(it.is_empty() && peer.trusted && !peer.for_http));
-        let known = if user == INTERNAL_USER && peer.trusted {
-            // A shovel forwards messages that other users published.
-            Ok((user.to_owned(), true))
-        } else if self.external.is_some() {
-            self.log_in_externally(user, secret)?
-        } else if let Some(password) = secret.filter(|_| !peer.within) {
-            self.log_in_throttled(peer.peer.ip(), user, password)?
-        } else {
-            self.log_in_stored_user(user, secret)
-        };
-        Ok(match known {
-            Ok((user, impersonator)) => {
-                let admitted = self.check_locality(&user, secret.unwrap_or_default());
-                if let Some(secret) = secret.filter(|_| admitted.is_ok()) {
-                    self.note_password(&user, secret);
-                }
-                (user, admitted.map(|()| impersonator))
-            }
-            Err(why) => (leveret_auth::printable_name(user).to_owned(), Err(why)),
-        })
-    }
-
-    /// Records which of a stored user's passwords the client has, if `secret` is one of them.
-    pub(super) fn note_password(&mut self, user: &str, secret: &[u8]) {
-        let topology = self.base.topology();
-        let stored = topology.user(user);
-        let Some(password_id) = stored.and_then(|stored| Some(stored.hash_of(secret)?.id())) else {
-            return;
-        };
-        let is_old = stored.is_some_and(|stored| stored.is_old_password(password_id));
-        drop(topology);
-        if let Some(info) = &self.info {
-            info.password_id.store(password_id, Ordering::Relaxed);
-        } else if let Some(opening) = &mut self.opening {
-            opening.password_id = password_id;
-            if is_old && !opening.peer.within {
-                let login = OldLogin {
-                    user: user.to_owned(),
-                    password_id,
-                    protocol: opening.protocol.family(),
-                    from: opening.peer.peer.ip().to_canonical(),
-                };
-                let old_logins = &self.base.logins().with_old_password;
-                old_logins.record(login, self.base.now_ms());
-            }
-        }
-    }
-
-    /// Returns the user's name, and whether it is an impersonator.
-    pub(super) fn log_in_stored_user(
-        &self,
-        user: &str,
-        password: Option<&[u8]>,
-    ) -> Result<(String, bool), String> {
-        let topology = self.base.topology();
-        if let Some(password) = password {
-            topology.authenticate(user, password)?;
-        }
-        match topology.user(user) {
-            Some(found) if user != INTERNAL_USER => {
-                Ok((user.to_owned(), found.has_tag("impersonator")))
-            }
-            _ => Err(format!("user '{user}' - invalid credentials")),
-        }
-    }
-
-    /// Like [`ClientSession::log_in_stored_user`], under the login throttle, which can suspend the
-    /// handler.
-    fn log_in_throttled(
-        &mut self,
-        from: IpAddr,
-        user: &str,
-        password: &[u8],
-    ) -> Result<Result<(String, bool), String>, Fault> {
-        let attempt = (from, user, password);
-        let mut turn = self
-            .opening
-            .as_mut()
-            .and_then(|opening| opening.turn.take());
-        if turn.is_none() {
-            turn = self
-                .base
-                .logins()
-                .guesses
-                .take_turn(attempt, self.base.now_ms());
-            if let Some(turn) = turn.filter(|turn| !turn.wait.is_zero()) {
-                return Err(self.wait_for_turn(turn));
-            }
-        }
-        if turn.is_some_and(|turn| !turn.may_verify) {
-            return Ok(Err(format!(
-                "user '{user}' - {}",
-                leveret_auth::Denial::Throttled
-            )));
-        }
-        let known = self.log_in_stored_user(user, Some(password));
-        self.base
-            .logins()
-            .guesses
-            .record(attempt, known.is_ok(), self.base.now_ms());
-        Ok(known)
-    }
-
-    /// Suspends the handler until its `turn`.
-    fn wait_for_turn(&mut self, turn: Turn) -> Fault {
-        if let Some(opening) = &mut self.opening {
-            opening.turn = Some(turn);
-        }
-        // After a wait of this kind the handler reads the metadata again.
-        let reply = PendingReply::new(Question::Metadata, Arc::clone(&self.outbox));
-        self.asked.push(Arc::clone(&reply));
-        leveret_host::spawn(async move {
-            tokio::time::sleep(turn.wait).await;
-            reply.answer(Answer::Ended);
-        });
-        Fault::wait()
-    }
-
-    /// Opens a virtual host after the login, and registers the connection. The protocol must
-    /// [release](ClientSession::release) an open session.
-    ///
-    /// # Errors
-    /// 530 without access or beyond a connection limit; 320 if the node is stopping.
-    pub fn open(&mut self, vhost: Name, negotiated: &Negotiated<'_>) -> Result<(), Fault> {
-        self.open_vhost(vhost, negotiated)
-            .map_err(|error| error.fault().clone())
-    }
-
-    /// Like [`ClientSession::open`], for a protocol that answers a denial in its own words.
-    pub fn open_vhost(
-        &mut self,
-        vhost: Name,
-        negotiated: &Negotiated<'_>,
-    ) -> Result<(), OpenError> {
-        let is_own = self.peer().is_some_and(|it| it.within && !it.for_http);
-        let Some(Opening {
-            peer,
-            protocol,
-            login: Some(login),
-            password_id,
-            facts,
-            ..
-        }) = self.opening.as_deref()
-        else {
-            return Err(Fault::hard(
-                ReplyCode::NotAllowed,
-                "the connection must log in before it opens a virtual host",
-            )
-            .into());
-        };
-        let (protocol, (user, auth_mechanism)) = (*protocol, login.clone());
-        let info = Arc::new(ConnectionInfo {
-            opened_ms: self.base.now_ms(),
-            id: self.id,
-            user: user.clone(),
-            vhost: vhost.clone(),
-            name: peer.name(),
-            peer: peer.peer,
-            local: peer.local,
-            tls: peer.tls,
-            for_http: peer.for_http,
-            client_name: negotiated.client_name.map(Box::from),
-            client_properties: negotiated.listed_properties(),
-            auth_mechanism,
-            password_id: (*password_id).into(),
-            channel_max: negotiated.channel_max,
-            frame_max: negotiated.frame_max,
-            heartbeat_s: negotiated.heartbeat_s,
-            channels: Default::default(),
-            hung_up: Default::default(),
-            traffic: Traffic::of(protocol, peer.within, facts),
-            flows: Default::default(),
-            outbox: Arc::clone(&self.outbox),
-        });
-        let admitted = self.admit(&info);
-        let fault = admitted.as_ref().err().map(OpenError::fault);
-        if let Some(fault) = fault.filter(|fault| !fault.waits) {
-            // Some protocols tell their clients less than this.
-            let mut refused = self.refused(Ending::Handshake, &fault.text);
-            refused.client = (negotiated.client_name.or(negotiated.client_id)).map(str::to_owned);
-            // An operator's restore keeps the clients out on purpose.
-            let is_held = check_not_held(&self.base.topology(), &vhost).is_err();
-            refused.is_routine = info.for_http || is_held;
-            self.log_last(refused);
-        }
-        if !info.for_http && !fault.is_some_and(|it| it.waits) {
-            let refusal = fault.map(|it| it.text.as_str());
-            self.note_outcome(RefusedStep::Open, (info.peer.ip(), &user, &vhost), refusal);
-        }
-        admitted?;
-        let client = negotiated.client_name.unwrap_or_default();
-        if is_mover(client) {
-            self.outbox.set_mover();
-            self.is_mover = true;
-            self.is_migration = client == "leveret migrate";
-            self.carries_originals = is_own && !client.starts_with("leveret migrate");
-            self.gets_originals = self.carries_originals;
-        }
-        tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
-        events::connection_created(&self.base, &info);
-        self.usage = Some(self.parts.usages.of(&vhost));
-        self.principal.user = user;
-        self.principal.vhost = vhost;
-        self.principal.client_id = negotiated.client_id.map(String::from);
-        self.principal.cancel_notify = negotiated.cancel_notify;
-        self.principal.blocked_notify = negotiated.blocked_notify;
-        self.principal.ignores_alarms = info.for_http;
-        self.set_alarm(self.alarms().reason());
-        self.load_vhost_block();
-        if protocol.label() != ProtocolName::AMQP_0_9_1.label() {
-            self.counters = Some(self.base.counters().of_protocol(protocol.label()));
-        }
-        self.opening = None;
-        self.info = Some(info);
-        self.counts.connections_opened += 1;
-        self.close_at_expiry();
-        self.start_rechecks();
-        if self.base.tracing().epoch() > 0 {
-            self.refresh_tap();
-        }
-        if self.base.call_views.epoch() != self.calls_epoch {
-            self.refresh_call_tap();
-        }
-        Ok(())
-    }
-
-    /// Registers a connection if its user has access and no limit is reached.
-    fn admit(&mut self, info: &Arc<ConnectionInfo>) -> Result<(), OpenError> {
-        let (user, vhost) = (&info.user, &info.vhost);
-        let limited = self.base.topology().limits_connections(user, vhost);
-        let elsewhere = if limited {
-            self.in_use_elsewhere(user, vhost)?
-        } else {
-            InUse::default()
-        };
-        let denied = |fault: Fault| {
-            if fault.code == ReplyCode::NotAllowed {
-                OpenError::Denied(fault)
-            } else {
-                OpenError::Unavailable(fault)
-            }
-        };
-        // The session has no user yet.
-        let may_enter = |client: &ClientSession, topology: &Topology| {
-            let actor = Actor::named(user, client.external_permissions(user));
-            topology.check_vhost_access(&actor, vhost)
-        };
-        if self.external.is_some() {
-            self.authorized(|client| may_enter(client, &client.base.topology()))
-                .map_err(denied)?;
-        }
-        // Use one read guard for both checks. A second guard could deadlock behind a writer that
-        // waits for the first.
-        let (topology, connections) = (self.base.topology(), self.base.connections());
-        // The virtual host or a stored user may have been deleted since a backend's decision.
-        may_enter(self, &topology).map_err(|refusal| denied(refusal.into()))?;
-        check_not_held(&topology, vhost)?;
-        let tenant = self.tenant(&topology, info);
-        connections.insert_if(Arc::clone(info), |tally| {
-            let open = tally.of(user, vhost) + elsewhere;
-            topology.check_connection_limits(user, vhost, open.in_vhost, open.of_user)?;
-            self.check_socket_share(tenant, info, tally)
-        })?;
-        drop(topology);
-        if connections.is_closing() {
-            connections.remove(info.id);
-            return Err(Fault::hard(ReplyCode::ConnectionForced, crate::STOPPED).into());
-        }
-        Ok(())
-    }
-}
-
-/// Whether a `connection_name` is that of a shovel, a federation link or a migration. The name is
-/// the one sign that the movers of other brokers give too.
-fn is_mover(connection_name: &str) -> bool {
-    const PREFIXES: [&str; 3] = ["Shovel ", "Federation link ", "leveret migrate"];
-    PREFIXES.iter().any(|it| connection_name.starts_with(it))
 }

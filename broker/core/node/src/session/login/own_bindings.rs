@@ -7,14 +7,15 @@
 use leveret_topology::{Actor, Destination, Key, Name, Refusal, Resource, Topology, VHost};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::session::ClientSession;
+use super::LoginState;
+use crate::session::Principal;
 
 /// Deleted bindings are forgotten each time the count has doubled, but not below this one.
 const PRUNED_MIN: usize = 64;
 
 /// The source and the key of each binding, by destination.
 #[derive(Debug, Default)]
-pub(in crate::session) struct OwnBindings {
+pub(super) struct OwnBindings {
     by_destination: FxHashMap<Destination, FxHashSet<(Name, Key)>>,
     count: usize,
     /// The count after deleted bindings were last forgotten.
@@ -48,22 +49,23 @@ impl OwnBindings {
     }
 }
 
-impl ClientSession {
+impl LoginState {
     /// Remembers a binding that exists, and that the user is allowed.
     pub(in crate::session) fn remember_binding(
         &mut self,
+        principal: &Principal,
         source: Name,
         destination: Destination,
         key: Key,
     ) {
-        if self.principal.client_id.is_some() {
+        if principal.client_id.is_some() {
             return;
         }
         let own = &mut self.own_bindings;
         let of_destination = own.by_destination.entry(destination).or_default();
         own.count += usize::from(of_destination.insert((source, key)));
         if own.count >= PRUNED_MIN.max(2 * own.pruned_count)
-            && let Some(vhost) = self.base.topology().vhost(&self.principal.vhost)
+            && let Some(vhost) = self.parts.base.topology().vhost(&principal.vhost)
         {
             own.prune(vhost);
         }
@@ -73,11 +75,12 @@ impl ClientSession {
     /// to `queue`, also through exchanges.
     pub(in crate::session) fn check_own_bindings(
         &self,
+        principal: &Principal,
         topology: &Topology,
         actor: &Actor<'_>,
         queue: &str,
     ) -> Result<(), Refusal> {
-        let Some(vhost) = topology.vhost(&self.principal.vhost) else {
+        let Some(vhost) = topology.vhost(&principal.vhost) else {
             return Ok(());
         };
         // An external backend learns of every undecided key in one run.
@@ -90,7 +93,7 @@ impl ClientSession {
             }
         };
         let queue = Destination::Queue(queue.into());
-        if self.principal.client_id.is_some() {
+        if principal.client_id.is_some() {
             let exchange = self.parts.protocols().mqtt.exchange.as_str();
             for binding in vhost.bindings_to(&queue) {
                 if binding.id.source.as_str() == exchange {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use leveret_amqp_codec::FieldTable;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::{
-    Arguments, Binding, DeclareQueue, Destination, Name, Permission, QueueType, Resource,
-    check_exclusive_access, check_not_default,
+    Actor, Arguments, Binding, DeclareQueue, Destination, Name, Permission, QueueInfo, QueueType,
+    Refusal, Resource, check_exclusive_access, check_not_default,
 };
 
 use crate::session::{BindingSpec, ClientSession, Fault, QueueSpec};
@@ -59,6 +59,34 @@ fn pairs(mut encoded: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 }
 
 impl ClientSession {
+    /// The client's identity for permission checks. Outside [`ClientSession::authorized`], a check
+    /// that an external backend has not decided yet is refused.
+    pub(in crate::session) fn actor<'a>(
+        &'a self,
+        variables: &'a [(&'a str, &'a str)],
+    ) -> Actor<'a> {
+        Actor {
+            user: &self.principal.user,
+            connection: Some(self.id),
+            variables,
+            external: self.login.external_permissions(&self.principal.user),
+        }
+    }
+
+    /// The connection's variables of topic permissions.
+    pub(in crate::session) fn variables(&self) -> Vec<(&str, &str)> {
+        let client_id = self.principal.client_id.as_deref();
+        Vec::from_iter(client_id.map(|id| ("client_id", id)))
+    }
+
+    /// Runs a check against the metadata with the user's permissions.
+    pub(in crate::session) fn check<R>(
+        &mut self,
+        check: impl FnOnce(&leveret_topology::Topology, &Actor<'_>) -> Result<R, Refusal>,
+    ) -> Result<R, Fault> {
+        self.authorized(|client| check(&client.base.topology(), &client.actor(&client.variables())))
+    }
+
     /// Checks that the user may write each routing key to its exchange.
     pub(in crate::session) fn check_routing_keys<'a>(
         &mut self,
@@ -92,22 +120,11 @@ impl ClientSession {
             return Ok(());
         }
         self.await_metadata()?;
-        if self.external.is_none() && used.version == self.base.topology.version() {
+        if self.login.external.is_none() && used.version == self.base.topology.version() {
             Ok(())
         } else {
             self.check_routing_keys(pairs(&used.encoded))
         }
-    }
-
-    /// Checks the subscriptions that a connection inherits with the queues of a stored session.
-    pub(in crate::session) fn check_inherited_bindings(
-        &mut self,
-        queues: &[Name],
-    ) -> Result<(), Fault> {
-        let exchange = &self.parts.protocols().mqtt.exchange;
-        let bindings = queues.iter().flat_map(|queue| self.known_bindings(queue));
-        let bindings: Vec<_> = bindings.filter(|it| *it.id.source == **exchange).collect();
-        self.check_bindings(&bindings)
     }
 
     /// Checks that the user may read the key of each binding from its exchange. The bindings then
@@ -129,7 +146,8 @@ impl ClientSession {
         })?;
         for binding in bindings {
             let id = &binding.id;
-            self.remember_binding(
+            self.login.remember_binding(
+                &self.principal,
                 id.source.clone(),
                 id.destination.clone(),
                 id.routing_key.clone(),
@@ -158,7 +176,7 @@ impl ClientSession {
     /// The name that the next declare of a server-named queue will use.
     pub fn next_queue_name(&mut self) -> Name {
         let random = || crate::base::random::name("amq.gen-").into();
-        self.declaring.get_or_insert_with(random).clone()
+        self.request.declaring.get_or_insert_with(random).clone()
     }
 
     fn declare_of(&self, queue: &Name, spec: &QueueSpec) -> DeclareQueue {
@@ -265,7 +283,7 @@ impl ClientSession {
         };
         // One check covers both names, because a failed check forgets a backend's refusals.
         let chosen = self.check(|topology, actor| {
-            let try_prefix = |prefix: &str| -> Result<Name, leveret_topology::Refusal> {
+            let try_prefix = |prefix: &str| -> Result<Name, Refusal> {
                 let name = Name::from(format!("{prefix}{random}"));
                 for permission in needed {
                     topology.check_permission(
@@ -278,9 +296,34 @@ impl ClientSession {
             };
             try_prefix(preferred).or_else(|refusal| try_prefix(other).map_err(|_| refusal))
         });
-        self.declaring = Some(chosen?);
+        self.request.declaring = Some(chosen?);
         Ok(())
     }
+}
+
+/// Looks up a queue to consume from. It must exist, be readable by the user, and not be
+/// exclusive to another connection.
+///
+/// # Errors
+/// Refuses with 403, 404 or 405, as RabbitMQ does.
+pub(in crate::session) fn queue_to_consume(
+    client: &ClientSession,
+    name: &Name,
+) -> Result<Arc<QueueInfo>, Refusal> {
+    let topology = client.base.topology();
+    let resource = Resource::queue(&client.principal.vhost, name);
+    let variables = client.variables();
+    let actor = client.actor(&variables);
+    topology.check_permission(&actor, resource, Permission::Read)?;
+    if client.login.own_bindings.is_suspect() {
+        client
+            .login
+            .check_own_bindings(&client.principal, &topology, &actor, name)?;
+    }
+    let queue = topology.expect_queue(&client.principal.vhost, name)?;
+    check_exclusive_access(queue, Some(client.id))?;
+    queue.check_consumable()?;
+    Ok(queue.clone())
 }
 
 #[cfg(test)]

@@ -24,6 +24,13 @@ pub struct Principal {
     pub ignores_alarms: bool,
     /// The value of `{client_id}` in topic permissions.
     pub client_id: Option<String>,
+    /// The client is a shovel, a federation link or a migration.
+    pub is_mover: bool,
+    /// The client is `leveret migrate`.
+    pub is_migration: bool,
+    /// The client is a shovel or a federation link of this process. Its messages keep their
+    /// originals in both directions.
+    pub carries_originals: bool,
 }
 
 impl Host for Base {

@@ -17,7 +17,7 @@ use crate::session::{Channels, ClientSession, Ending, Fault, Refused, SessionCha
 
 /// The progress of a connection's latest recheck.
 #[derive(Debug, Default)]
-pub(in crate::session) enum Recheck {
+pub(super) enum Recheck {
     #[default]
     Done,
     /// The consumers of these channels get no more messages. The channels close after the current
@@ -36,7 +36,9 @@ impl ClientSession {
     /// Whether a poll must call [`ClientSession::poll_rechecks`].
     #[inline]
     pub(in crate::session) fn has_rechecks(&self) -> bool {
-        (self.external.is_some() || self.recheck.is_postponed() || self.outbox.has_recheck())
+        (self.login.external.is_some()
+            || self.login.recheck.is_postponed()
+            || self.outbox.has_recheck())
             && self.is_open()
     }
 
@@ -55,19 +57,22 @@ impl ClientSession {
             drop(client.check_held(Some(held), channels));
         });
         if self.outbox.take_recheck() || has_revoked {
-            self.own_bindings.suspect();
-        } else if is_suspended || !self.recheck.is_postponed() {
+            self.login.own_bindings.suspect();
+        } else if is_suspended || !self.login.recheck.is_postponed() {
             return Ok(Vec::new());
         }
-        let mut refused = match std::mem::take(&mut self.recheck) {
+        let mut refused = match std::mem::take(&mut self.login.recheck) {
             Recheck::Done => Vec::new(),
             Recheck::Postponed(stopped) => stopped,
         };
         self.follow_tags();
         // The backend is not asked here, so only its latest refusals count.
         let nothing = Revoked::default();
-        let is_external = self.external_permissions(&self.principal.user).is_some();
-        let revoked = is_external.then(|| self.revoked().unwrap_or(&nothing) as _);
+        let is_external = self
+            .login
+            .external_permissions(&self.principal.user)
+            .is_some();
+        let revoked = is_external.then(|| self.login.revoked().unwrap_or(&nothing) as _);
         refused.extend(self.check_held(revoked, channels)?);
         let open = each(channels).filter(|channel| !channel.is_closing());
         let mut by_number = FxHashMap::from_iter(refused);
@@ -80,10 +85,10 @@ impl ClientSession {
         }));
         if is_suspended {
             // The frame may start a consumer that has passed its check, so the recheck is repeated.
-            self.recheck = Recheck::Postponed(refused);
+            self.login.recheck = Recheck::Postponed(refused);
             return Ok(Vec::new());
         }
-        self.forget_revoked();
+        self.login.forget_revoked();
         Ok(self.report_refused_consumers(refused))
     }
 
@@ -108,24 +113,9 @@ impl ClientSession {
         if self.principal.user == leveret_topology::INTERNAL_USER {
             return;
         }
-        self.principal.impersonator &= self.has_tag("impersonator");
-        if self.gets_hidden_keys {
+        self.principal.impersonator &= self.login.has_tag(&self.principal.user, "impersonator");
+        if self.deliveries.gets_hidden_keys {
             self.deliver_hidden_keys();
-        }
-    }
-
-    /// Whether the user has a tag: now if the broker stores its tags, and otherwise at its login.
-    pub(in crate::session) fn has_tag(&self, tag: &str) -> bool {
-        match self
-            .identity()
-            .filter(|identity| !identity.has_stored_tags())
-        {
-            Some(identity) => identity.has_tag(tag),
-            None => {
-                let topology = self.base.topology();
-                let user = topology.user(&self.principal.user);
-                user.is_some_and(|user| user.has_tag(tag))
-            }
         }
     }
 
@@ -144,7 +134,10 @@ impl ClientSession {
                 let queue = Resource::queue(&self.principal.vhost, name);
                 checked = checked
                     .and(topology.check_permission(actor, queue, Permission::Read))
-                    .and(self.check_own_bindings(topology, actor, name));
+                    .and(
+                        self.login
+                            .check_own_bindings(&self.principal, topology, actor, name),
+                    );
             }
             // A reject would send a held delivery through the dead-letter route of its queue.
             let held = channel.held_queues().into_iter();

@@ -35,7 +35,7 @@ impl ClientSession {
         secret: &[u8],
         channels: &Channels<C>,
     ) -> Result<Vec<(u16, Fault)>, Fault> {
-        if !self.has_renewed {
+        if !self.request.has_renewed {
             self.replace_token(secret)?;
             self.adopt_login();
         }
@@ -47,10 +47,10 @@ impl ClientSession {
 
     /// Makes the connection follow its new login, and drops what it has cached of the old one.
     fn adopt_login(&mut self) {
-        self.has_renewed = true;
-        self.routes.clear();
-        self.own_bindings.suspect();
-        self.restart_external_checks();
+        self.request.has_renewed = true;
+        self.publisher.routes.clear();
+        self.login.own_bindings.suspect();
+        self.login.restart_external_checks();
     }
 
     /// Checks the virtual host, and then runs `check`, which must be safe to repeat.
@@ -58,7 +58,7 @@ impl ClientSession {
         &mut self,
         check: impl FnOnce(&ClientSession, &Topology) -> R,
     ) -> Result<R, Fault> {
-        let identity = self.identity();
+        let identity = self.login.identity();
         if identity
             .as_ref()
             .is_none_or(|own| own.has_stored_permissions())
@@ -70,7 +70,7 @@ impl ClientSession {
             topology.check_vhost_access(&client.actor(&[]), &client.principal.vhost)?;
             Ok(check(client, &topology))
         })?;
-        self.has_renewed = false;
+        self.request.has_renewed = false;
         if let Some(identity) = identity {
             // The backend may allow the client's next attempt.
             identity.forget_refusals();
@@ -81,19 +81,24 @@ impl ClientSession {
     /// Verifies a repeated login, which must be that of the connection's user.
     fn verify_again(&mut self, user: &str, secret: &[u8]) -> Result<(), RenewalError> {
         let own = self.principal.user.clone();
-        let has_token = self.identity().is_some_and(|identity| identity.has_token());
-        let verified = if self.external.is_some() {
-            self.log_in_externally(user, Some(secret))
+        let has_token = self
+            .login
+            .identity()
+            .is_some_and(|identity| identity.has_token());
+        let verified = if self.login.external.is_some() {
+            self.login
+                .log_in_externally(&mut self.request, user, Some(secret))
                 .map_err(RenewalError::Credentials)?
         } else if user == own.as_str() {
-            self.log_in_stored_user(user, Some(secret))
+            self.login.log_in_stored_user(user, Some(secret))
         } else {
             return Err(RenewalError::OtherUser);
         };
         match verified {
             Ok((name, is_impersonator)) if name == own.as_str() => {
                 self.principal.impersonator = is_impersonator;
-                self.note_password(&name, secret);
+                self.login
+                    .note_password(self.info.as_deref(), &name, secret);
                 Ok(())
             }
             // A token names its user itself, so the name beside it means nothing.
@@ -119,7 +124,7 @@ impl ClientSession {
         credentials: &Credentials,
         used: &[(Name, Permission)],
     ) -> Result<Vec<Name>, RenewalError> {
-        if !self.has_renewed {
+        if !self.request.has_renewed {
             if let Credentials::Secret(user, secret) = credentials {
                 self.verify_again(user, secret)?;
             }

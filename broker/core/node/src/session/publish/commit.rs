@@ -6,7 +6,7 @@
 
 use leveret_storage::Location;
 
-use super::{Confirmed, Confirms, InSession, Parts, Pending, Publisher, ReadBatch};
+use super::{Confirmed, InSession, Parts, Pending, Publisher};
 
 /// Unwritten journal bytes at which publishers without confirms are paced to the disk.
 const PACE_BYTES: u64 = 2 << 20;
@@ -41,21 +41,21 @@ impl SealedBatch {
 }
 
 impl Publisher {
-    /// Whether all submitted parts of a batch that is not sealed are durable or committed.
-    pub(crate) fn has_committed(&self, batch: &ReadBatch) -> bool {
-        let is_committed = |part: &InSession| self.committed(part.group) >= part.number;
-        batch.at.is_none_or(|at| at < self.base.durable())
-            && batch.sessions.iter().all(is_committed)
+    /// Whether all submitted parts of the open batch are durable or committed.
+    pub(crate) fn has_committed(&self) -> bool {
+        let is_committed = |part: &InSession| self.queues.committed(part.group) >= part.number;
+        self.batch.at.is_none_or(|at| at < self.base.durable())
+            && self.batch.sessions.iter().all(is_committed)
     }
 
     /// Wakes the connection when [`Publisher::has_committed`] may have become true.
-    pub(crate) fn wake_at_commit(&self, batch: &ReadBatch) {
+    pub(crate) fn wake_at_commit(&self) {
         // A replicated group wakes the connection by itself.
-        if let Some(at) = batch.at {
+        if let Some(at) = self.batch.at {
             self.base.store().journal().request_sync();
             self.base.wait_durable(at, self.outbox.clone());
         }
-        if self.has_committed(batch) {
+        if self.has_committed() {
             self.outbox.wake();
         }
     }
@@ -65,7 +65,8 @@ impl Publisher {
     /// Returns `None`, and drops the batch's confirms, if an append failed. The journal is poisoned
     /// then: nothing may be confirmed, and the node is about to stop.
     #[inline]
-    pub(crate) fn seal(&self, batch: &mut ReadBatch) -> Option<SealedBatch> {
+    pub(crate) fn seal(&mut self) -> Option<SealedBatch> {
+        let batch = &mut self.batch;
         let settled = batch.settled.take();
         let mut at = batch.at.take();
         if at.is_some() && settled > at && !batch.confirms.is_empty() {
@@ -94,7 +95,7 @@ impl Publisher {
     /// Replicated bytes always count as in flight until they commit. Journaled bytes count only
     /// while the journal has at least 2 MiB unwritten.
     #[inline]
-    pub fn pace(&self, sealed: SealedBatch, confirms: &mut Confirms) {
+    pub(super) fn pace(&mut self, sealed: SealedBatch) {
         if sealed.bytes == 0 {
             return;
         }
@@ -105,7 +106,7 @@ impl Publisher {
             }
             journal.request_sync();
         }
-        confirms.push(Pending {
+        self.confirms.push(Pending {
             at: sealed.at.unwrap_or(Location::ZERO),
             sessions: sealed.sessions,
             replies: Vec::new(),

@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 
 use leveret_topology::{Overflow, QueueInfo};
 
-use crate::session::ClientSession;
+use super::Publisher;
+use crate::Queues;
 
 /// The most queues whose lengths are read.
 const CANDIDATES_MAX: usize = 1024;
 /// The most queues that are named.
 const NAMES_MAX: usize = 10;
 
-impl ClientSession {
+impl Publisher {
     /// The client's target queues that reject publishes and are at their limits. If this node leads
     /// no such queue, the result has the other targets that reject at a limit.
     #[cold]
@@ -29,7 +30,7 @@ impl ClientSession {
         let (full, others): (Vec<_>, Vec<_>) = by_name
             .into_values()
             .take(CANDIDATES_MAX)
-            .partition(|queue| is_full(self, queue) == Some(true));
+            .partition(|queue| is_full(&self.queues, queue) == Some(true));
         let named = if full.is_empty() { others } else { full };
         named
             .iter()
@@ -40,8 +41,8 @@ impl ClientSession {
 }
 
 /// Whether a further message of the average size exceeds a limit. Only the leader knows that.
-fn is_full(client: &ClientSession, queue: &QueueInfo) -> Option<bool> {
-    let group = client.parts.queues.group_handle(queue.group)?;
+fn is_full(queues: &Queues, queue: &QueueInfo) -> Option<bool> {
+    let group = queues.group_handle(queue.group)?;
     let depth = group.with_machine(|machine| Some(machine.queue(queue.id.0)?.view().depth))??;
     let bytes = depth.ready_bytes + depth.ready_bytes / depth.ready.max(1);
     let settings = &queue.settings;

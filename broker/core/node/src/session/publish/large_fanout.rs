@@ -23,7 +23,7 @@ const STEP_BYTES_MAX: usize = 4 << 20;
 
 /// A message that has not been submitted to all of its groups.
 #[derive(Debug)]
-pub(in crate::session) struct Spread {
+pub(in crate::session) struct LargeFanout {
     message: Message,
     queues: Vec<Arc<QueueInfo>>,
     checks: Option<Arc<DuplicateChecks>>,
@@ -34,9 +34,9 @@ pub(in crate::session) struct Spread {
 
 impl ClientSession {
     /// Like [`ClientSession::enqueue`], but a large message for several groups is left to
-    /// [`ClientSession::continue_spread`].
+    /// [`ClientSession::continue_fanout`].
     #[inline(always)]
-    pub(crate) fn enqueue_or_spread(
+    pub(crate) fn enqueue_or_defer(
         &mut self,
         queues: &[Arc<QueueInfo>],
         checks: Option<Arc<DuplicateChecks>>,
@@ -44,12 +44,14 @@ impl ClientSession {
         mark: Option<(u16, u64)>,
     ) {
         if queues.len() > 1
-            && let Some(mut spread) = Spread::new(queues, message, mark)
+            && let Some(mut fanout) = LargeFanout::new(queues, message, mark)
         {
-            spread.checks = checks;
-            self.finish_spread();
-            self.spread = Some(spread);
-        } else if let (OwnedBody::Offered, [queue], None) = (self.owned_body, queues, &checks) {
+            fanout.checks = checks;
+            self.finish_fanout();
+            self.publisher.large_fanout = Some(fanout);
+        } else if let (OwnedBody::Offered, [queue], None) =
+            (self.publisher.owned_body, queues, &checks)
+        {
             self.enqueue_without_body(queue, message, mark);
         } else {
             self.enqueue_checked(queues, checks.as_deref(), message, mark);
@@ -58,54 +60,54 @@ impl ClientSession {
 
     /// Submits the next step of a large message if the previous one has committed. Returns whether
     /// that was the last step.
-    pub(super) fn continue_spread(&mut self) -> bool {
-        if !self.publisher.has_committed(&self.batch) {
+    pub(super) fn continue_fanout(&mut self) -> bool {
+        if !self.publisher.has_committed() {
             return false;
         }
         self.submit_copies(STEP_BYTES_MAX);
-        if self.spread.is_some() {
-            self.publisher.wake_at_commit(&self.batch);
+        if self.publisher.large_fanout.is_some() {
+            self.publisher.wake_at_commit();
         }
-        self.spread.is_none()
+        self.publisher.large_fanout.is_none()
     }
 
     /// Submits all remaining copies.
     #[inline]
-    pub(super) fn finish_spread(&mut self) {
-        if self.spread.is_some() {
+    pub(super) fn finish_fanout(&mut self) {
+        if self.publisher.large_fanout.is_some() {
             self.submit_copies(usize::MAX);
         }
     }
 
     /// Submits copies of up to `bytes_max` in all, and at least one.
     fn submit_copies(&mut self, bytes_max: usize) {
-        let Some(mut spread) = self.spread.take() else {
+        let Some(mut fanout) = self.publisher.large_fanout.take() else {
             return;
         };
-        let bytes = spread.message.body_len() as usize;
+        let bytes = fanout.message.body_len() as usize;
         let count = (bytes_max / bytes.max(1)).max(1);
-        for group in spread.groups.drain(..count.min(spread.groups.len())) {
-            let owned = spread.queues.extract_if(.., |queue| queue.group == group);
+        for group in fanout.groups.drain(..count.min(fanout.groups.len())) {
+            let owned = fanout.queues.extract_if(.., |queue| queue.group == group);
             let owned: Vec<_> = owned.collect();
             run_blocking(bytes, || {
-                spread.message.with_new(|message| {
-                    let checks = spread.checks.as_deref();
-                    self.enqueue_part(&owned, checks, message, spread.mark);
+                fanout.message.with_new(|message| {
+                    let checks = fanout.checks.as_deref();
+                    self.enqueue_part(&owned, checks, message, fanout.mark);
                 });
                 self.submit_full_entry(group);
             });
         }
-        self.spread = (!spread.groups.is_empty()).then_some(spread);
+        self.publisher.large_fanout = (!fanout.groups.is_empty()).then_some(fanout);
     }
 }
 
-impl Spread {
+impl LargeFanout {
     /// Returns `None` if the message needs only one step.
     fn new(
         queues: &[Arc<QueueInfo>],
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
-    ) -> Option<Box<Spread>> {
+    ) -> Option<Box<LargeFanout>> {
         let bytes: usize = message.body.iter().map(|part| part.len()).sum();
         if bytes < ENTRY_BYTES_MAX {
             return None;
@@ -114,7 +116,7 @@ impl Spread {
         if groups.len() < 2 || groups.len() * bytes <= STEP_BYTES_MAX {
             return None;
         }
-        Some(Box::new(Spread {
+        Some(Box::new(LargeFanout {
             message: EntryBuilder::single(message)?,
             queues: queues.to_vec(),
             checks: None,

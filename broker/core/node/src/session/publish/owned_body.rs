@@ -33,12 +33,12 @@ impl SessionChannel {
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         if body.len() >= BodyBuffer::LARGE_BYTES {
-            client.owned_body = OwnedBody::Offered;
+            client.publisher.owned_body = OwnedBody::Offered;
         }
         let published = self.publish(client, &Publish { body, ..*publish }, out);
         if let OwnedBody::Awaited(group) =
-            std::mem::replace(&mut client.owned_body, OwnedBody::None)
-            && let Some(entry) = &mut client.batch.part(group).entry
+            std::mem::replace(&mut client.publisher.owned_body, OwnedBody::None)
+            && let Some(entry) = &mut client.publisher.batch.part(group).entry
         {
             leveret_host::blocking::run_blocking(body.len(), || {
                 entry.set_body(std::mem::take(body))
@@ -57,10 +57,10 @@ impl ClientSession {
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
-        if self.batch.part(queue.group).entry.is_some() {
+        if self.publisher.batch.part(queue.group).entry.is_some() {
             self.submit_full_entry(queue.group);
         }
-        self.batch.group(queue.group).entry = Some(EntryBuilder::default());
+        self.publisher.batch.group(queue.group).entry = Some(EntryBuilder::default());
         self.enqueue(
             std::slice::from_ref(queue),
             &NewMessage {
@@ -69,6 +69,6 @@ impl ClientSession {
             },
             mark,
         );
-        self.owned_body = OwnedBody::Awaited(queue.group);
+        self.publisher.owned_body = OwnedBody::Awaited(queue.group);
     }
 }

@@ -37,8 +37,8 @@ impl ClientSession {
         {
             ticket.set(answer);
         }
-        self.batch.bytes += message.encoded_len().max(REPLY_BYTES_MIN);
-        self.batch.replies.push(SentReply {
+        self.publisher.batch.bytes += message.encoded_len().max(REPLY_BYTES_MIN);
+        self.publisher.batch.replies.push(SentReply {
             channel: confirm.0,
             tag: confirm.1,
             mandatory: mandatory.then_some(message),
@@ -58,11 +58,13 @@ impl ClientSession {
                 continue;
             }
             let returned = reply.mandatory.is_some();
-            self.counts.unroutable(returned);
-            self.missed_replies.push((reply.channel, returned));
+            self.stats.counts.unroutable(returned);
+            self.stats.missed_replies.push((reply.channel, returned));
             if let Some(message) = reply.mandatory {
                 let (publish, reason) = ((reply.channel, reply.tag), ReplyCode::NoRoute.name());
-                self.returns.hold(publish, reason, message.content());
+                self.publisher
+                    .returns
+                    .hold(publish, reason, message.content());
             } else if taken == Taken::No {
                 pending.nacks.push(reply.tag);
             }

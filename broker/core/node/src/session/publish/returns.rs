@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use crate::session::{ClientSession, Content, Encoder};
+use super::Publisher;
+use crate::session::{Content, Encoder};
 
 /// The returned publishes that await their confirms, by channel and tag. `None` means that the
 /// client already has the return.
@@ -70,7 +71,7 @@ impl Returns {
     }
 }
 
-impl ClientSession {
+impl Publisher {
     /// Makes each return wait for the confirms of its channel's earlier publishes, for a protocol
     /// whose returns have no sequence number. Otherwise the publish calls [`Encoder::unroutable`].
     pub fn order_returns(&mut self) {

@@ -1,37 +1,11 @@
-//! Finds queues for a client, by name or by routing a message, and checks its permissions.
+//! Routes a client's message, and checks its permissions.
 
 use std::sync::Arc;
 
-use leveret_topology::{
-    Budget, Name, Permission, Publication, QueueInfo, Refusal, Resource, Routing,
-    check_exclusive_access,
-};
+use leveret_topology::{Budget, Permission, Publication, Refusal, Resource, Routing};
 
 use crate::session::ClientSession;
 use crate::{Attributes, DuplicateChecks, Route};
-
-/// Looks up a queue to consume from. It must exist, be readable by the user, and not be
-/// exclusive to another connection.
-///
-/// # Errors
-/// Refuses with 403, 404 or 405, as RabbitMQ does.
-pub(crate) fn queue_to_consume(
-    client: &ClientSession,
-    name: &Name,
-) -> Result<Arc<QueueInfo>, Refusal> {
-    let topology = client.base.topology();
-    let resource = Resource::queue(&client.principal.vhost, name);
-    let variables = client.variables();
-    let actor = client.actor(&variables);
-    topology.check_permission(&actor, resource, Permission::Read)?;
-    if client.own_bindings.is_suspect() {
-        client.check_own_bindings(&topology, &actor, name)?;
-    }
-    let queue = topology.expect_queue(&client.principal.vhost, name)?;
-    check_exclusive_access(queue, Some(client.id))?;
-    queue.check_consumable()?;
-    Ok(queue.clone())
-}
 
 /// For how long a route stays valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

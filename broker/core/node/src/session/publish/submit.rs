@@ -6,7 +6,7 @@
 //! 4. [`ClientSession::send_confirms`] confirms or rejects the publishes of batches that have committed.
 //!
 //! The node's `Publisher` decides what a commit is and wakes the connection when one happens.
-//! Confirms leave in publish order, unless the protocol asks for [`ClientSession::confirm_by_group`].
+//! Confirms leave in publish order, unless the protocol asks for `Publisher::confirm_by_group`.
 //! Only step 1 runs for every message. A large message for several groups takes an extra step before
 //! step 2: see `large_fanout.rs`.
 
@@ -20,13 +20,8 @@ use leveret_topology::QueueInfo;
 
 use super::{ENTRY_BYTES_MAX, GroupScan, Mark, Pending};
 use crate::queues::route_entries::enqueue_by_group;
-use crate::session::channels::find_mut;
 use crate::session::{Channels, ClientSession, Encoder, SessionChannel, generations};
 use crate::{DuplicateChecks, EntrySink, Submission, enqueue_route};
-
-/// What each further target of a message counts in the in-flight budget of a cluster node. Its few
-/// bytes in the entry would let millions of enqueues pile up for one apply.
-const TARGET_BYTES: usize = 64;
 
 /// The connection's batch, for one publish.
 struct BatchSink<'a> {
@@ -39,10 +34,17 @@ impl EntrySink for BatchSink<'_> {
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
         let client = &mut *self.client;
         let is_full = |e: &EntryBuilder| e.len() >= ENTRY_BYTES_MAX || !e.has_slots(queues.len());
-        if client.batch.part(group).entry.as_ref().is_some_and(is_full) {
+        if client
+            .publisher
+            .batch
+            .part(group)
+            .entry
+            .as_ref()
+            .is_some_and(is_full)
+        {
             client.submit_full_entry(group);
         }
-        let part = client.batch.group(group);
+        let part = client.publisher.batch.group(group);
         if let Some((channel, tag)) = self.mark {
             let op = part.entry.as_ref().map_or(0, EntryBuilder::ops);
             part.marks.push(Mark { op, channel, tag });
@@ -74,7 +76,7 @@ impl ClientSession {
         mark: Option<(u16, u64)>,
     ) {
         if queues.len() > 1 || checks.is_some() {
-            self.count_fan_out(queues.len());
+            self.flow.count_fan_out(queues.len());
         }
         enqueue_route(
             &mut BatchSink { client: self, mark },
@@ -92,7 +94,7 @@ impl ClientSession {
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
-        self.count_fan_out(queues.len());
+        self.flow.count_fan_out(queues.len());
         enqueue_by_group(
             &mut BatchSink { client: self, mark },
             queues,
@@ -102,29 +104,32 @@ impl ClientSession {
         );
     }
 
-    pub(in crate::session) fn count_fan_out(&mut self, queues: usize) {
-        self.fan_out += queues;
-        if self.parts.queues.is_replicated() {
-            self.fanout_bytes += queues.saturating_sub(1) * TARGET_BYTES;
-        }
-    }
-
     /// The batch's entry for the next ops of one queue. A full entry is submitted first.
     #[inline]
     pub(in crate::session) fn entry_of(&mut self, queue: &QueueInfo) -> &mut EntryBuilder {
         let group = queue.group;
         // The second slot is for the check that each op makes.
         let is_full = |entry: &EntryBuilder| entry.len() >= ENTRY_BYTES_MAX || !entry.has_slots(2);
-        if self.batch.group(group).entry.as_ref().is_some_and(is_full) {
+        if self
+            .publisher
+            .batch
+            .group(group)
+            .entry
+            .as_ref()
+            .is_some_and(is_full)
+        {
             self.submit_full_entry(group);
         }
-        self.batch.part(group).entry(self.base.bodies().gauge())
+        self.publisher
+            .batch
+            .part(group)
+            .entry(self.base.bodies().gauge())
     }
 
     /// Submits a group's full entry ahead of the rest of the batch. Its confirms are queued with
     /// the rest.
     pub(super) fn submit_full_entry(&mut self, group: GroupId) {
-        let part = self.batch.group(group);
+        let part = self.publisher.batch.group(group);
         let (entry, marks) = (part.entry.take(), std::mem::take(&mut part.marks));
         self.submit_part(group, entry, &marks, &[]);
     }
@@ -133,8 +138,8 @@ impl ClientSession {
     /// [`ClientSession::advance`].
     #[inline]
     pub fn end_read<C: BorrowMut<SessionChannel>>(&mut self, channels: &Channels<C>) {
-        match self.spread {
-            Some(_) => self.publisher.wake_at_commit(&self.batch),
+        match self.publisher.large_fanout {
+            Some(_) => self.publisher.wake_at_commit(),
             None => self.flush(generations(channels)),
         }
     }
@@ -142,21 +147,21 @@ impl ClientSession {
     /// Submits the batch. Called at the end of a read, and before any method that must see its
     /// effects. `generation_of` returns the generation of an open channel.
     pub fn flush(&mut self, generation_of: impl Fn(u16) -> u32) {
-        self.finish_spread();
+        self.finish_fanout();
         // A bind may copy a history once the batch is submitted.
-        let _passes = std::mem::take(&mut self.history_passes);
-        if self.batch.is_empty() {
+        let _passes = std::mem::take(&mut self.publisher.history_passes);
+        if self.publisher.batch.is_empty() {
             return;
         }
-        self.regroup_settles();
-        let mut touched = std::mem::take(&mut self.batch.touched);
+        self.publisher.regroup_settles();
+        let mut touched = std::mem::take(&mut self.publisher.batch.touched);
         if touched.len() > 1 {
             // Submit groups without messages first. A confirm also waits for the acknowledgements
             // in its batch, and this order shortens that wait.
-            touched.sort_by_key(|group| self.batch.part(*group).entry.is_some());
+            touched.sort_by_key(|group| self.publisher.batch.part(*group).entry.is_some());
         }
         for group in touched.drain(..) {
-            let part = self.batch.part(group);
+            let part = self.publisher.batch.part(group);
             let entry = part.entry.take();
             let bytes = entry.as_ref().map_or(0, EntryBuilder::len);
             if bytes > 0 {
@@ -168,9 +173,9 @@ impl ClientSession {
                 continue;
             }
             self.submit_part(group, entry, &marks, &settles);
-            self.batch.recycle(group, marks, settles);
+            self.publisher.batch.recycle(group, marks, settles);
         }
-        self.batch.touched = touched;
+        self.publisher.batch.touched = touched;
         self.confirm_batch(generation_of);
     }
 
@@ -183,7 +188,7 @@ impl ClientSession {
         settles: &[SettleRange],
     ) {
         let bytes = entry.as_ref().map_or(0, EntryBuilder::len);
-        let sync = !self.batch.confirms.is_empty();
+        let sync = !self.publisher.batch.confirms.is_empty();
         let is_awaited = match &entry {
             Some(entry) => entry.ops() as usize <= marks.len(),
             // The confirm of a message in another group may wait for these settlements.
@@ -195,60 +200,63 @@ impl ClientSession {
             sync,
             is_awaited,
         };
-        let is_first = self.batch.bytes == 0;
-        self.pacing
-            .note(&self.publisher, group, &submission, is_first, self.now_ms);
+        let is_first = self.publisher.batch.bytes == 0;
+        self.flow
+            .note_part(group, &submission, is_first, self.now_ms);
         let queues = &self.parts.queues;
         match queues.submit(group, submission, &self.outbox, self.now_ms) {
             Ok(receipt) => {
-                self.is_congested |= receipt.congested;
-                self.batch.record(receipt, bytes, marks);
-                if let Some(part_bytes) = &mut self.part_bytes {
-                    part_bytes.resize(self.batch.sessions.len(), bytes);
-                }
-                if bytes > 0 {
-                    self.batch.bytes += std::mem::take(&mut self.fanout_bytes);
+                self.publisher.batch.bytes += self.flow.note_receipt(receipt.congested, bytes);
+                self.publisher.batch.record(receipt, bytes, marks);
+                if let Some(part_bytes) = &mut self.publisher.part_bytes {
+                    part_bytes.resize(self.publisher.batch.sessions.len(), bytes);
                 }
             }
-            Err(_) => self.batch.failed = true,
+            Err(_) => self.publisher.batch.failed = true,
         }
     }
 
     /// Queues the confirms of the submitted batch, one range of tags for each channel.
     fn confirm_batch(&mut self, generation_of: impl Fn(u16) -> u32) {
-        if self.batch.bytes > 0 && !self.batch.sessions.is_empty() {
-            self.count_bulk_batch();
+        if self.publisher.batch.bytes > 0 && !self.publisher.batch.sessions.is_empty() {
+            self.flow.count_bulk_batch(
+                &self.publisher.batch,
+                &self.publisher.confirms,
+                self.now_ms,
+            );
         }
-        if let Some(part_bytes) = &mut self.part_bytes {
-            for (part, bytes) in self.batch.sessions.drain(..).zip(part_bytes.drain(..)) {
-                self.confirms.push_part(&part, bytes, &generation_of);
+        if let Some(part_bytes) = &mut self.publisher.part_bytes {
+            for (part, bytes) in self
+                .publisher
+                .batch
+                .sessions
+                .drain(..)
+                .zip(part_bytes.drain(..))
+            {
+                self.publisher
+                    .confirms
+                    .push_part(&part, bytes, &generation_of);
             }
-            self.batch.confirms.clear();
-            self.batch.bytes = 0;
+            self.publisher.batch.confirms.clear();
+            self.publisher.batch.bytes = 0;
             return;
         }
-        let Some(mut sealed) = self.publisher.seal(&mut self.batch) else {
+        let Some(mut sealed) = self.publisher.seal() else {
             return;
         };
-        let mut replies = std::mem::take(&mut self.batch.replies);
-        let mut nacks = std::mem::take(&mut self.batch.nacks);
+        let mut replies = std::mem::take(&mut self.publisher.batch.replies);
+        let mut nacks = std::mem::take(&mut self.publisher.batch.nacks);
         nacks.sort_unstable();
         nacks.dedup();
-        for tags in self.batch.confirms.drain(..) {
+        for tags in self.publisher.batch.confirms.drain(..) {
             let channel = tags.channel;
             let mut pending = sealed.pending(tags, generation_of(channel));
             let rejected = nacks.iter().filter(|(c, _)| *c == channel);
             pending.nacks = rejected.map(|(_, tag)| *tag).collect();
             pending.replies = replies.extract_if(.., |r| r.channel == channel).collect();
-            self.confirms.push(pending);
+            self.publisher.confirms.push(pending);
         }
-        self.publisher.pace(sealed, &mut self.confirms);
-    }
-
-    /// Lets the confirms of one replicated group overtake those of another. The protocol must
-    /// publish each message to one queue, and accept the ranges of tags in any order.
-    pub fn confirm_by_group(&mut self) {
-        self.part_bytes = self.parts.queues.is_replicated().then(Vec::new);
+        self.publisher.pace(sealed);
     }
 
     /// Continues a large message, and sends the confirms that are ready. Call this in each poll.
@@ -258,7 +266,7 @@ impl ClientSession {
         channels: &mut Channels<C>,
         out: &mut impl Encoder,
     ) {
-        if self.spread.is_some() && self.continue_spread() {
+        if self.publisher.large_fanout.is_some() && self.continue_fanout() {
             self.flush(generations(channels));
         }
         self.send_confirms(channels, out);
@@ -271,8 +279,8 @@ impl ClientSession {
         out: &mut impl Encoder,
     ) {
         let confirmed = self.encode_confirms(generations(channels), out);
-        self.counts.messages_confirmed += confirmed;
-        self.update_channel_stats(channels);
+        self.stats.counts.messages_confirmed += confirmed;
+        self.stats.update_channels(channels);
     }
 
     /// Encodes the confirms of all publishes that have become durable or committed, and returns how
@@ -282,25 +290,30 @@ impl ClientSession {
         generation_of: impl Fn(u16) -> u32,
         out: &mut impl Encoder,
     ) -> u64 {
-        if self.confirms.is_empty() {
+        if self.publisher.confirms.is_empty() {
             return 0;
         }
         let durable = self.base.durable();
         let mut confirmed = 0;
         // Consecutive batches of one channel share one ack: (channel, first tag, last tag).
         let mut unsent: Option<(u16, u64, u64)> = None;
-        let mut scan = self.part_bytes.as_ref().map(|_| GroupScan::default());
+        let mut scan = self
+            .publisher
+            .part_bytes
+            .as_ref()
+            .map(|_| GroupScan::default());
         loop {
-            let committed = |group| self.publisher.committed(group);
+            let committed = |group| self.parts.queues.committed(group);
             let next = match &mut scan {
-                Some(scan) => self.confirms.pop_by_group(scan, committed),
-                None => self.confirms.pop(durable, committed),
+                Some(scan) => self.publisher.confirms.pop_by_group(scan, committed),
+                None => self.publisher.confirms.pop(durable, committed),
             };
             let Some(mut pending) = next else {
                 break;
             };
             self.waits.confirm_ms = self.now_ms;
-            self.count_bulk_commit(pending.bytes);
+            self.flow
+                .count_bulk_commit(pending.bytes, &self.publisher.confirms, self.now_ms);
             let channel = pending.channel;
             if generation_of(channel) != pending.generation {
                 continue;
@@ -313,7 +326,7 @@ impl ClientSession {
                 if let Some((channel, first, last)) =
                     unsent.take_if(|(.., last)| *last + 1 != pending.first)
                 {
-                    self.returns.confirm(channel, first, last, out);
+                    self.publisher.returns.confirm(channel, first, last, out);
                 }
             }
             if !pending.replies.is_empty() {
@@ -337,7 +350,7 @@ impl ClientSession {
             let mut first = match unsent.take() {
                 Some((c, first, _)) if c == channel => first,
                 Some((c, first, last)) => {
-                    self.returns.confirm(c, first, last, out);
+                    self.publisher.returns.confirm(c, first, last, out);
                     pending.first
                 }
                 None => pending.first,
@@ -345,7 +358,7 @@ impl ClientSession {
             let mut nacks = pending.nacks.iter().copied().peekable();
             while let Some(tag) = nacks.next() {
                 if tag > first {
-                    self.returns.confirm(channel, first, tag - 1, out);
+                    self.publisher.returns.confirm(channel, first, tag - 1, out);
                 }
                 first = tag + 1;
                 while nacks.next_if_eq(&first).is_some() {
@@ -358,7 +371,7 @@ impl ClientSession {
             }
         }
         if let Some((channel, first, last)) = unsent {
-            self.returns.confirm(channel, first, last, out);
+            self.publisher.returns.confirm(channel, first, last, out);
         }
         confirmed
     }
@@ -366,9 +379,9 @@ impl ClientSession {
     /// Records the acks and nacks of `pending` for the channel's statistics, and returns the number
     /// of acks.
     fn count_confirms(&mut self, pending: &Pending) -> u64 {
-        let mut count = |count: u64, ok: bool| match self.sent_confirms.last_mut() {
+        let mut count = |count: u64, ok: bool| match self.stats.sent_confirms.last_mut() {
             Some((last, sum, was_ok)) if (*last, *was_ok) == (pending.channel, ok) => *sum += count,
-            _ => self.sent_confirms.push((pending.channel, count, ok)),
+            _ => self.stats.sent_confirms.push((pending.channel, count, ok)),
         };
         let (mut next, mut confirmed) = (pending.first, 0);
         let end = pending.tag + 1;
@@ -384,28 +397,10 @@ impl ClientSession {
             next = nack + 1;
         }
         let is_nacked = confirmed == 0 && !pending.nacks.is_empty();
-        if is_nacked || self.is_nacked && confirmed > 0 {
+        if is_nacked || self.publisher.is_nacked && confirmed > 0 {
             self.note_nacks(is_nacked);
         }
         confirmed
-    }
-
-    /// Adds the confirms and the unaccepted direct replies to their channels' statistics.
-    fn update_channel_stats<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
-        for (number, count, ok) in self.sent_confirms.drain(..) {
-            if let Some(channel) = find_mut(channels, number)
-                && channel.stats_mut().answered(count, ok)
-            {
-                self.changed_channels.push(number);
-            }
-        }
-        for (number, returned) in self.missed_replies.drain(..) {
-            if let Some(channel) = find_mut(channels, number)
-                && channel.stats_mut().unroutable(returned)
-            {
-                self.changed_channels.push(number);
-            }
-        }
     }
 
     /// Whether the journal record at `at` is durable.
@@ -419,13 +414,13 @@ impl ClientSession {
     /// what is ready and calls this again.
     #[inline]
     pub fn await_journal(&mut self, reply: Option<Location>) -> bool {
-        let at = match (self.confirms.waits_for(), reply) {
+        let at = match (self.publisher.confirms.waits_for(), reply) {
             (Some(a), Some(b)) => a.min(b),
             (Some(at), None) | (None, Some(at)) => at,
             (None, None) => return false,
         };
-        if at != self.wakeup_at {
-            self.wakeup_at = at;
+        if at != self.publisher.wakeup_at {
+            self.publisher.wakeup_at = at;
             self.waits.journal_ms = self.now_ms;
             self.base.wait_durable(at, self.outbox.clone());
         }

@@ -37,7 +37,7 @@ const WILL_WINDOW_MS: u64 = 600_000;
 /// The result of [`publish`] on another thread.
 type Published = Arc<OnceLock<Option<Vec<CommitPoint>>>>;
 
-struct Keeper {
+struct Reaper {
     parts: Arc<Sessions>,
     proposals: Vec<Arc<PendingReply>>,
     /// The wills in flight, with the commits that they wait for.
@@ -52,17 +52,17 @@ struct Keeper {
 
 impl Sessions {
     /// Looks after the stored sessions. Never returns.
-    pub async fn keep_stored(self: Arc<Self>) {
+    pub async fn reap_stored_sessions(self: Arc<Self>) {
         let is_served = |protocol| self.base.config.listener(protocol).is_some();
         if is_served(Protocol::Mqtt) || is_served(Protocol::WebMqtt) {
-            tokio::join!(self.pauses.watch(&self.base), self.run_keeper());
+            tokio::join!(self.pauses.watch(&self.base), self.run_reaper());
         } else {
-            self.run_keeper().await;
+            self.run_reaper().await;
         }
     }
 
-    async fn run_keeper(self: &Arc<Self>) {
-        let mut keeper = Keeper {
+    async fn run_reaper(self: &Arc<Self>) {
+        let mut reaper = Reaper {
             parts: Arc::clone(self),
             proposals: Vec::new(),
             wills: BTreeMap::new(),
@@ -73,12 +73,12 @@ impl Sessions {
             sweeps: Sweeps::default(),
         };
         loop {
-            keeper.proposals.retain(|reply| !reply.is_answered());
-            let may_act = keeper.proposals.is_empty()
+            reaper.proposals.retain(|reply| !reply.is_answered());
+            let may_act = reaper.proposals.is_empty()
                 && self.metadata.metadata_is_current(self.base.now_ms())
                 && self.base.store.journal().has_last_room(0);
             if may_act {
-                keeper.step();
+                reaper.step();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             let changed = self.metadata.sessions_changed.notified();
@@ -90,9 +90,9 @@ impl Sessions {
                 .is_none()
             {
                 changed.await;
-            } else if !may_act || keeper.is_idle() {
+            } else if !may_act || reaper.is_idle() {
                 let wait_ms = if may_act {
-                    keeper.next_scan_ms.saturating_sub(self.base.now_ms())
+                    reaper.next_scan_ms.saturating_sub(self.base.now_ms())
                 } else {
                     SCAN_INTERVAL_MS / 20
                 };
@@ -102,7 +102,7 @@ impl Sessions {
     }
 }
 
-impl Keeper {
+impl Reaper {
     fn is_idle(&self) -> bool {
         self.proposals.is_empty()
             && self.wills.is_empty()

@@ -12,6 +12,7 @@ use leveret_topology::{
     check_exclusive_access,
 };
 
+use super::{client_id, own_session};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::session::{BindingSpec, ClientSession, Fault, QueueSpec};
 
@@ -22,7 +23,7 @@ enum Change {
     Plain(Box<Command>),
 }
 
-/// The changes that [`ClientSession::commit_subscriptions`] has yet to commit, in their order.
+/// The changes that [`Self::commit`] has yet to commit, in their order.
 #[derive(Debug, Default)]
 pub struct SubscriptionChanges {
     changes: VecDeque<Change>,
@@ -36,7 +37,7 @@ impl SubscriptionChanges {
         self.changes.is_empty()
     }
 
-    /// Adds the change of [`ClientSession::set_stored_queue`].
+    /// Adds the change of [`set_queue`](super::set_queue).
     pub fn set_queue(&mut self, queue: &Name, note: Option<String>) {
         self.changes
             .push_back(Change::SetQueue(queue.clone(), note));
@@ -57,6 +58,53 @@ impl SubscriptionChanges {
     /// Adds an unbind.
     pub fn unbind(&mut self, client: &ClientSession, spec: BindingSpec) {
         self.push(Command::Unbind(client.binding(spec)));
+    }
+
+    /// Commits the first changes and removes them: as many as fit into one log entry, at most
+    /// 512. Repeat the request until none is left.
+    ///
+    /// # Errors
+    /// The first refusal. The changes before the refused one may have been made.
+    pub fn commit(&mut self, client: &mut ClientSession) -> Result<Option<Location>, Fault> {
+        let SubscriptionChanges { changes, in_flight } = self;
+        let count = changes.len().min(BATCH_COMMANDS_MAX);
+        let mut commands = Vec::new();
+        if !client.request.has_proposed() {
+            if !check_changes(client, changes.range(..count))? {
+                client.await_propagation(None)?;
+                changes.drain(..count);
+                return Ok(client.parts.metadata.unsynced_change());
+            }
+            let (vhost, id, now_ms) = (
+                &client.principal.vhost,
+                client_id(client),
+                client.queue_time_ms(),
+            );
+            commands.extend(changes.range(..count).map(|change| match change {
+                Change::SetQueue(queue, note) => {
+                    let change = SessionChange::SetQueue(client.id, queue.clone(), note.clone());
+                    Command::change_session(vhost, &id, now_ms, change)
+                }
+                Change::Plain(command) => Command::clone(command),
+            }));
+        }
+        let user = client.principal.user.clone();
+        let answer = client.ask(Question::Proposal, |parts, reply| {
+            let propose = || parts.metadata.submit_chain_for(&commands, reply);
+            let (count, answer) = parts.base.events().on_behalf_of(&user, propose);
+            *in_flight = count;
+            answer
+        })?;
+        let Answer::Proposed(proposed) = answer else {
+            return Err(Fault::unexpected_answer(&answer));
+        };
+        let (_, at) = proposed?;
+        for change in changes.drain(..*in_flight) {
+            if matches!(change, Change::Plain(it) if matches!(*it, Command::DeclareQueue(_))) {
+                client.stats.counts.queues_declared += 1;
+            }
+        }
+        Ok(at)
     }
 
     fn push(&mut self, command: Command) {
@@ -110,77 +158,25 @@ impl Effect {
     }
 }
 
-impl ClientSession {
-    /// Commits the first of `changes` and removes them: as many as fit into one log entry, at most
-    /// 512. Repeat the request until none is left.
-    ///
-    /// # Errors
-    /// The first refusal. The changes before the refused one may have been made.
-    pub fn commit_subscriptions(
-        &mut self,
-        changes: &mut SubscriptionChanges,
-    ) -> Result<Option<Location>, Fault> {
-        let SubscriptionChanges { changes, in_flight } = changes;
-        let count = changes.len().min(BATCH_COMMANDS_MAX);
-        let mut commands = Vec::new();
-        if !self.has_proposed() {
-            if !self.check_changes(changes.range(..count))? {
-                self.await_propagation(None)?;
-                changes.drain(..count);
-                return Ok(self.parts.metadata.unsynced_change());
-            }
-            let (vhost, id, now_ms) = (
-                &self.principal.vhost,
-                self.stored_id(),
-                self.queue_time_ms(),
-            );
-            commands.extend(changes.range(..count).map(|change| match change {
-                Change::SetQueue(queue, note) => {
-                    let change = SessionChange::SetQueue(self.id, queue.clone(), note.clone());
-                    Command::change_session(vhost, &id, now_ms, change)
-                }
-                Change::Plain(command) => Command::clone(command),
-            }));
+/// Checks permissions and shares of limits. Returns whether any of the changes has an effect.
+fn check_changes<'a>(
+    client: &mut ClientSession,
+    changes: impl Iterator<Item = &'a Change>,
+) -> Result<bool, Fault> {
+    client.await_metadata()?;
+    let (vhost, session) = (client.principal.vhost.clone(), own_session(client));
+    let effect = client.check(|topology, actor| {
+        let (mut effect, mut checked) = (Effect::default(), Ok(()));
+        // An external backend learns of every undecided key in one run.
+        for change in changes {
+            let own = (&vhost, session.as_deref());
+            checked = checked.and(effect.add(change, own, topology, actor));
         }
-        let user = self.principal.user.clone();
-        let answer = self.ask(Question::Proposal, |parts, reply| {
-            let propose = || parts.metadata.submit_chain_for(&commands, reply);
-            let (count, answer) = parts.base.events().on_behalf_of(&user, propose);
-            *in_flight = count;
-            answer
-        })?;
-        let Answer::Proposed(proposed) = answer else {
-            return Err(Fault::unexpected_answer(&answer));
-        };
-        let (_, at) = proposed?;
-        for change in changes.drain(..*in_flight) {
-            if matches!(change, Change::Plain(it) if matches!(*it, Command::DeclareQueue(_))) {
-                self.counts.queues_declared += 1;
-            }
-        }
-        Ok(at)
+        checked.map(|()| effect)
+    })?;
+    client.check_session_share(effect.session_bytes)?;
+    if effect.new_queues > 0 {
+        client.check_queue_share(effect.new_queues)?;
     }
-
-    /// Checks permissions and shares of limits. Returns whether any of the changes has an effect.
-    fn check_changes<'a>(
-        &mut self,
-        changes: impl Iterator<Item = &'a Change>,
-    ) -> Result<bool, Fault> {
-        self.await_metadata()?;
-        let (vhost, session) = (self.principal.vhost.clone(), self.stored_session());
-        let effect = self.check(|topology, actor| {
-            let (mut effect, mut checked) = (Effect::default(), Ok(()));
-            // An external backend learns of every undecided key in one run.
-            for change in changes {
-                let own = (&vhost, session.as_deref());
-                checked = checked.and(effect.add(change, own, topology, actor));
-            }
-            checked.map(|()| effect)
-        })?;
-        self.check_session_share(effect.session_bytes)?;
-        if effect.new_queues > 0 {
-            self.check_queue_share(effect.new_queues)?;
-        }
-        Ok(effect.is_needed)
-    }
+    Ok(effect.is_needed)
 }

@@ -102,79 +102,88 @@ fn open(stored: &Will) -> Option<(Author, Will)> {
     Some((author, will))
 }
 
-impl ClientSession {
-    /// The form in which the connection's will is stored.
-    pub(super) fn stored_will(&self, will: &Will) -> Will {
-        let mut stored = will.clone();
-        let Some(info) = self.info.as_ref() else {
-            return stored;
-        };
-        let identity = self.identity().filter(|it| !it.has_stored_permissions());
-        let permissions = identity.map_or(Permissions::Stored, |it| match it.backend_name() {
-            Some(name) => Permissions::Backend {
-                name: name.to_owned(),
-                tags: it.tags().to_vec(),
-                peer: info.peer.ip(),
-            },
-            None => Permissions::Token {
-                expires_ms: it.expires_ms(),
-            },
-        });
-        let author = Author {
-            user: info.user.clone(),
-            is_administrator: self.is_administrator(&self.base.topology(), info),
-            permissions,
-            retain: stored.retain.take(),
-        };
-        let properties = &will.message.properties;
-        let mut headers = (PropertiesRef::new(properties).decode_headers()).unwrap_or_default();
-        let value = serde_json::to_vec(&author).unwrap_or_default();
-        headers.insert(HEADER, FieldValue::LongStr(value));
-        stored.message.properties = PropertiesEdit::new(properties).headers(&headers).to_bytes();
-        stored
-    }
+/// The form in which the connection's will is stored.
+pub(super) fn stored_will(client: &ClientSession, will: &Will) -> Will {
+    let mut stored = will.clone();
+    let Some(info) = client.info.as_ref() else {
+        return stored;
+    };
+    let identity = client
+        .login
+        .identity()
+        .filter(|it| !it.has_stored_permissions());
+    let permissions = identity.map_or(Permissions::Stored, |it| match it.backend_name() {
+        Some(name) => Permissions::Backend {
+            name: name.to_owned(),
+            tags: it.tags().to_vec(),
+            peer: info.peer.ip(),
+        },
+        None => Permissions::Token {
+            expires_ms: it.expires_ms(),
+        },
+    });
+    let author = Author {
+        user: info.user.clone(),
+        is_administrator: client.login.is_administrator(&client.base.topology(), info),
+        permissions,
+        retain: stored.retain.take(),
+    };
+    let properties = &will.message.properties;
+    let mut headers = (PropertiesRef::new(properties).decode_headers()).unwrap_or_default();
+    let value = serde_json::to_vec(&author).unwrap_or_default();
+    headers.insert(HEADER, FieldValue::LongStr(value));
+    stored.message.properties = PropertiesEdit::new(properties).headers(&headers).to_bytes();
+    stored
+}
 
-    /// Whether the connection checks its will as it ends, because the metadata leader may be unable
-    /// to: the will has no author, or the user's backend needs the password.
-    pub(super) fn checks_will_itself(&self, will: &Will) -> bool {
-        self.identity().is_some_and(|it| it.backend_needs_secret()) || open(will).is_none()
-    }
+/// Whether the connection checks its will as it ends, because the metadata leader may be unable
+/// to: the will has no author, or the user's backend needs the password.
+pub(super) fn checks_will_itself(client: &ClientSession, will: &Will) -> bool {
+    client
+        .login
+        .identity()
+        .is_some_and(|it| it.backend_needs_secret())
+        || open(will).is_none()
+}
 
-    /// Proposes the `release` of the stored session. If the connection checks its `will` and that is
-    /// refused, the release withdraws it.
-    pub(super) fn release_with_will(&self, mut release: SessionChange, will: Option<Will>) {
-        let client_id = self
-            .principal
-            .client_id
-            .as_deref()
-            .unwrap_or_default()
-            .into();
-        let id: WillId = (self.principal.vhost.clone(), client_id, self.id);
-        let (parts, user) = (Arc::clone(&self.parts), self.principal.user.clone());
-        let check = will.map(|will| check_of(&self.base, &user, id.clone(), &will));
-        let propose = move |is_allowed: bool| {
-            if let SessionChange::Release { drops_will, .. } = &mut release
-                && !is_allowed
-            {
-                *drops_will = true;
-                log_dropped(&user, &id);
-            }
-            let now_ms = parts.base.queue_time().now_ms();
-            (parts.metadata)
-                .submit_quietly(&Command::change_session(&id.0, &id.1, now_ms, release));
-        };
-        match (check, self.identity().zip(self.parts.rules.auth())) {
-            (Some(check), Some((identity, auth))) => {
-                let (parts, owner) = (Arc::clone(&self.parts), self.id);
-                let mut releases = self.parts.releases.0.lock();
-                let release = auth.spawn(async move {
-                    propose(identity.still_allows(check).await);
-                    parts.releases.0.lock().remove(&owner);
-                });
-                releases.insert(owner, release);
-            }
-            (check, _) => propose(check.is_none_or(|check| check(None))),
+/// Proposes the `release` of the stored session. If the connection checks its `will` and that is
+/// refused, the release withdraws it.
+pub(super) fn release_with_will(
+    client: &ClientSession,
+    mut release: SessionChange,
+    will: Option<Will>,
+) {
+    let id: WillId = (
+        client.principal.vhost.clone(),
+        super::client_id(client),
+        client.id,
+    );
+    let (parts, user) = (Arc::clone(&client.parts), client.principal.user.clone());
+    let check = will.map(|will| check_of(&client.base, &user, id.clone(), &will));
+    let propose = move |is_allowed: bool| {
+        if let SessionChange::Release { drops_will, .. } = &mut release
+            && !is_allowed
+        {
+            *drops_will = true;
+            log_dropped(&user, &id);
         }
+        let now_ms = parts.base.queue_time().now_ms();
+        (parts.metadata).submit_quietly(&Command::change_session(&id.0, &id.1, now_ms, release));
+    };
+    match (
+        check,
+        client.login.identity().zip(client.parts.rules.auth()),
+    ) {
+        (Some(check), Some((identity, auth))) => {
+            let (parts, owner) = (Arc::clone(&client.parts), client.id);
+            let mut releases = client.parts.releases.0.lock();
+            let release = auth.spawn(async move {
+                propose(identity.still_allows(check).await);
+                parts.releases.0.lock().remove(&owner);
+            });
+            releases.insert(owner, release);
+        }
+        (check, _) => propose(check.is_none_or(|check| check(None))),
     }
 }
 

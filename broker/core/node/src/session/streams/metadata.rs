@@ -1,9 +1,7 @@
 //! What a connection of the stream protocol needs from the metadata, with its user's permissions.
 
 use leveret_storage::Location;
-use leveret_topology::{
-    Actor, Command, Compatibility, Permission, QueueInfo, Refusal, Resource, SuperStream, Topology,
-};
+use leveret_topology::{Actor, Command, Permission, Refusal, Resource, SuperStream, Topology};
 
 use crate::session::{ClientSession, Fault};
 
@@ -54,77 +52,57 @@ impl MetadataView<'_> {
     }
 }
 
-impl ClientSession {
-    /// The mode that the node follows.
-    pub fn compatibility(&self) -> &'static Compatibility {
-        self.base.compatibility()
-    }
-
-    /// A request that reads the current metadata. `read` must be safe to repeat.
-    pub fn read_metadata<R>(
-        &mut self,
-        read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
-    ) -> Result<R, Fault> {
-        self.await_metadata()?;
-        self.fan_out += crate::session::REQUEST_FAN_OUT;
-        let vhost = &self.principal.vhost.clone();
-        let checks_lookups = self.base.compatibility().checks_passive_declares;
-        self.check(|topology, actor| {
-            read(&MetadataView {
-                topology,
-                actor,
-                vhost,
-                checks_lookups,
-            })
+/// A request that reads the current metadata. `read` must be safe to repeat.
+pub fn read_metadata<R>(
+    client: &mut ClientSession,
+    read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
+) -> Result<R, Fault> {
+    client.await_metadata()?;
+    client.flow.count_request();
+    let vhost = &client.principal.vhost.clone();
+    let checks_lookups = client.base.compatibility().checks_passive_declares;
+    client.check(|topology, actor| {
+        read(&MetadataView {
+            topology,
+            actor,
+            vhost,
+            checks_lookups,
         })
-    }
+    })
+}
 
-    /// A request that declares one stream of a super stream, after [`SuperStream::check_create`].
-    pub fn declare_partition(&mut self, new: &SuperStream, order: usize) -> Result<Created, Fault> {
-        self.await_metadata()?;
-        let mut declare = new.streams[order].clone();
-        if !self.has_proposed() && !self.has_queue(&declare.name)? {
-            self.check_queue_share(1)?;
-        }
-        declare.user = Some(self.principal.user.clone());
-        self.parts
-            .queues
-            .place_partition(&new.declare.name, order, &mut declare);
-        let (outcome, record) = self.propose_for_outcome(|| declare.into())?;
-        self.counts.queues_declared += 1;
-        Ok((outcome.changed, record))
+/// A request that declares one stream of a super stream, after [`SuperStream::check_create`].
+pub fn declare_partition(
+    client: &mut ClientSession,
+    new: &SuperStream,
+    order: usize,
+) -> Result<Created, Fault> {
+    client.await_metadata()?;
+    let mut declare = new.streams[order].clone();
+    if !client.request.has_proposed() && !client.has_queue(&declare.name)? {
+        client.check_queue_share(1)?;
     }
+    declare.user = Some(client.principal.user.clone());
+    client
+        .parts
+        .queues
+        .place_partition(&new.declare.name, order, &mut declare);
+    let (outcome, record) = client.propose_for_outcome(|| declare.into())?;
+    client.stats.counts.queues_declared += 1;
+    Ok((outcome.changed, record))
+}
 
-    /// A request that completes the super stream.
-    pub fn declare_super_stream(&mut self, new: &SuperStream) -> Result<Created, Fault> {
-        self.await_metadata()?;
-        if !self.has_proposed() {
-            self.check_exchange_share()?;
-        }
-        let mut declare = new.declare.clone();
-        declare.user = Some(self.principal.user.clone());
-        let (outcome, record) =
-            self.propose_for_outcome(|| Command::DeclareSuperStream(declare))?;
-        Ok((outcome.changed, record))
+/// A request that completes the super stream.
+pub fn declare_super_stream(
+    client: &mut ClientSession,
+    new: &SuperStream,
+) -> Result<Created, Fault> {
+    client.await_metadata()?;
+    if !client.request.has_proposed() {
+        client.check_exchange_share()?;
     }
-
-    /// A number that changes with the node's metadata.
-    #[inline]
-    pub fn metadata_version(&self) -> u64 {
-        self.base.topology.version()
-    }
-
-    /// Makes the deletion of `stream` wake the connection.
-    pub fn watch_stream(&mut self, stream: &QueueInfo) {
-        self.base
-            .connections()
-            .readers
-            .lock()
-            .add(stream.id.0, self.id);
-    }
-
-    /// Whether the node has applied the deletion of `stream`.
-    pub fn is_deleted(&self, stream: &QueueInfo) -> bool {
-        self.base.topology().queue_by_id(stream.id).is_none()
-    }
+    let mut declare = new.declare.clone();
+    declare.user = Some(client.principal.user.clone());
+    let (outcome, record) = client.propose_for_outcome(|| Command::DeclareSuperStream(declare))?;
+    Ok((outcome.changed, record))
 }

@@ -2,22 +2,22 @@
 //!
 //! `publisher`: publishes with ids; `reader`: consumers that the protocol pulls from, each through an
 //! `inbox` or a `replay`; `member`: single active consumers; `tracking`: stored offsets and
-//! other queries; `suspended`: requests that wait beside the later ones.
+//! other queries; `suspended`: requests that wait beside the later ones; `metadata`: lookups and
+//! super streams; `monitor`: deleted and unavailable streams; `addresses`: the nodes' listeners.
 //!
 //! A request fails with 404 if the stream does not exist, with 403 without the permission, and with
 //! 406 for a reference of over 255 bytes. Offsets count from 0, and times are those of the wall clock.
 
 pub(crate) mod addresses;
-mod availability;
 mod inbox;
-mod listing;
 pub(crate) mod member;
 pub(crate) mod metadata;
+pub(crate) mod monitor;
 pub(crate) mod publisher;
 pub(crate) mod reader;
 mod replay;
 pub(crate) mod suspended;
-mod tracking;
+pub(crate) mod tracking;
 
 use std::sync::Arc;
 

@@ -79,7 +79,7 @@ impl StreamPublisher {
         let (version, checked_ms) = self.checked;
         // An external backend's decisions change without the topology.
         if version != client.base.topology.version()
-            || client.external.is_some() && checked_ms != client.now_ms
+            || client.login.is_external() && checked_ms != client.now_ms
         {
             self.check_again(client)?;
         }
@@ -142,9 +142,9 @@ impl StreamPublisher {
         if entries.len() != usize::from(chunk.records()) {
             check_batch(client, chunk.records().into(), bytes)?;
             // A few compressed bytes can be much work for each replica.
-            client.count_fan_out(chunk.records().into());
+            client.flow.count_fan_out(chunk.records().into());
         }
-        client.spend_allowance(1, bytes);
+        client.flow.spend_allowance(1, bytes);
         let predecessor = self.advance(entries);
         let (stream, now_ms) = (self.stream(), client.now_ms);
         let op = run_blocking(bytes, || {
@@ -160,13 +160,14 @@ impl StreamPublisher {
         for published in entries {
             let mut mode = channel.mode(false);
             if let Some((channel, tag)) = channel.next_mark(client, mode) {
-                let marks = &mut client.batch.part(stream.group).marks;
+                let marks = &mut client.publisher.batch.part(stream.group).marks;
                 marks.push(Mark { op, channel, tag });
             }
             let (records, bytes) = (published.entry.records(), published.entry.message_bytes());
             for _ in 0..records {
                 channel.count_publish_now(client, &[], bytes, &self.route, mode);
                 client
+                    .stats
                     .counts
                     .received(std::mem::take(&mut mode.is_confirmed), 1);
             }

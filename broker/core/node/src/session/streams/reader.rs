@@ -280,7 +280,7 @@ impl StreamReader {
             }
         }
         if messages > 0 {
-            client.counts.messages_delivered_auto_ack += messages;
+            client.stats.counts.messages_delivered_auto_ack += messages;
             let is_first = channel.flow.streamed(self.stream(), messages);
             channel.schedule_stats(client, is_first);
         }

@@ -21,7 +21,7 @@ pub struct SuspendedRequest {
 impl SuspendedRequest {
     /// Whether the session's current request has asked a stream's leader last.
     pub fn is_for_leader(client: &ClientSession) -> bool {
-        client.asked.asks_leader()
+        client.request.asked.asks_leader()
     }
 
     /// Takes the current request, in place of [`ClientSession::end_request`].
@@ -30,8 +30,8 @@ impl SuspendedRequest {
             channel.consumers.reserve(*index);
         }
         SuspendedRequest {
-            asked: std::mem::take(&mut client.asked),
-            discarding: client.discarding.take(),
+            asked: std::mem::take(&mut client.request.asked),
+            discarding: client.request.discarding.take(),
             attaching: channel.attaching.take(),
             inbox: channel.attaching_inbox.take(),
         }
@@ -42,7 +42,7 @@ impl SuspendedRequest {
         if let Some((index, _)) = &self.attaching {
             channel.consumers.unreserve(*index);
         }
-        (client.asked, client.discarding) = (self.asked, self.discarding);
+        (client.request.asked, client.request.discarding) = (self.asked, self.discarding);
         (channel.attaching, channel.attaching_inbox) = (self.attaching, self.inbox);
     }
 

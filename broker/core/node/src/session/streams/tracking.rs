@@ -17,55 +17,62 @@ use crate::session::{ClientSession, Fault};
 /// The pause before a query is repeated while its stream reads from the disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
-impl ClientSession {
-    /// Adds an offset to the batch, like a publish without a confirm.
-    pub fn store_offset(
-        &mut self,
-        stream: &str,
-        reference: &str,
-        offset: u64,
-    ) -> Result<(), Fault> {
-        let stream = find_stream(self, stream, Permission::Read)?;
-        let reference = check_reference(reference)?.as_bytes();
-        self.entry_of(&stream)
-            .store_offset(stream.id.0, reference, offset);
-        Ok(())
-    }
+/// Adds an offset to the batch, like a publish without a confirm.
+pub fn store_offset(
+    client: &mut ClientSession,
+    stream: &str,
+    reference: &str,
+    offset: u64,
+) -> Result<(), Fault> {
+    let stream = find_stream(client, stream, Permission::Read)?;
+    let reference = check_reference(reference)?.as_bytes();
+    client
+        .entry_of(&stream)
+        .store_offset(stream.id.0, reference, offset);
+    Ok(())
+}
 
-    /// The offset that is stored under a reference.
-    pub fn stored_offset(&mut self, stream: &str, reference: &str) -> Result<Option<u64>, Fault> {
-        ask_number(
-            self,
-            stream,
-            StreamQuery::Offset(check_reference(reference)?.into()),
-        )
-    }
+/// The offset that is stored under a reference.
+pub fn stored_offset(
+    client: &mut ClientSession,
+    stream: &str,
+    reference: &str,
+) -> Result<Option<u64>, Fault> {
+    ask_number(
+        client,
+        stream,
+        StreamQuery::Offset(check_reference(reference)?.into()),
+    )
+}
 
-    /// The highest publishing id of a named publisher. Its message is committed.
-    pub fn publisher_sequence(
-        &mut self,
-        stream: &str,
-        reference: &str,
-    ) -> Result<Option<u64>, Fault> {
-        ask_number(
-            self,
-            stream,
-            StreamQuery::Sequence(check_reference(reference)?.into()),
-        )
-    }
+/// The highest publishing id of a named publisher. Its message is committed.
+pub fn publisher_sequence(
+    client: &mut ClientSession,
+    stream: &str,
+    reference: &str,
+) -> Result<Option<u64>, Fault> {
+    ask_number(
+        client,
+        stream,
+        StreamQuery::Sequence(check_reference(reference)?.into()),
+    )
+}
 
-    /// The offset at which a reader would start.
-    pub fn resolve_offset(&mut self, stream: &str, spec: OffsetSpec) -> Result<u64, Fault> {
-        let query = StreamQuery::Resolve(spec.start(self));
-        ask_number(self, stream, query)?.ok_or_else(unexpected_answer)
-    }
+/// The offset at which a reader would start.
+pub fn resolve_offset(
+    client: &mut ClientSession,
+    stream: &str,
+    spec: OffsetSpec,
+) -> Result<u64, Fault> {
+    let query = StreamQuery::Resolve(spec.start(client));
+    ask_number(client, stream, query)?.ok_or_else(unexpected_answer)
+}
 
-    /// The offsets of a stream.
-    pub fn stream_stats(&mut self, stream: &str) -> Result<StreamStats, Fault> {
-        match ask(self, stream, StreamQuery::Stats)? {
-            StreamAnswer::Stats(stats) => Ok(stats),
-            _ => Err(unexpected_answer()),
-        }
+/// The offsets of a stream.
+pub fn stream_stats(client: &mut ClientSession, stream: &str) -> Result<StreamStats, Fault> {
+    match ask(client, stream, StreamQuery::Stats)? {
+        StreamAnswer::Stats(stats) => Ok(stats),
+        _ => Err(unexpected_answer()),
     }
 }
 
@@ -121,12 +128,13 @@ fn ask_leader(
     })?;
     loop {
         match client
+            .request
             .asked
             .current()
             .and_then(|reply| reply.stream_answer())
         {
             None | Some(StreamAnswer::NoStream) => return Err(not_found(stream)),
-            Some(StreamAnswer::Unfinished) => client.asked.clear(),
+            Some(StreamAnswer::Unfinished) => client.request.asked.clear(),
             Some(answer) => return Ok(answer.clone()),
         }
         client.ask(Question::Counts, |parts, reply| {

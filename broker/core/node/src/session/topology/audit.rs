@@ -16,12 +16,12 @@ pub(super) enum Discard {
 impl ClientSession {
     /// Records the result of one run of a handler: the number of discarded messages, or its fault.
     pub(super) fn audit(&mut self, method: Discard, queue: &str, result: Result<u64, &Fault>) {
-        let waiting = self.discarding.take();
+        let waiting = self.request.discarding.take();
         let Some(mut pending) = waiting.or_else(|| begin(self, method, queue)) else {
             return;
         };
         match result {
-            Err(fault) if fault.waits => self.discarding = Some(pending),
+            Err(fault) if fault.waits => self.request.discarding = Some(pending),
             Err(fault) if fault.code == ReplyCode::AccessRefused => {
                 pending.finish(Verdict::Refused, &fault.text);
             }

@@ -8,9 +8,9 @@ use leveret_amqp_codec::{FieldTable, ReplyCode};
 use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
 use leveret_topology::{
-    Actor, Arguments, Author, ChangeBinding, Command, DeclareExchange, DeclareQueue,
-    DeleteExchange, DeleteQueue, Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType,
-    Refusal, Resource, in_use, not_empty, setting,
+    Arguments, Author, ChangeBinding, Command, DeclareExchange, DeclareQueue, DeleteExchange,
+    DeleteQueue, Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType, Resource,
+    in_use, not_empty, setting,
 };
 
 use super::audit::Discard;
@@ -108,7 +108,7 @@ impl ClientSession {
             if !self.lost_durability_race(&result) {
                 return result;
             }
-            self.asked.clear();
+            self.request.asked.clear();
         }
     }
 
@@ -116,7 +116,7 @@ impl ClientSession {
         &mut self,
         declare: &DeclareExchange,
     ) -> Result<Option<Location>, Fault> {
-        let (is_new, as_existing) = if self.has_proposed() {
+        let (is_new, as_existing) = if self.request.has_proposed() {
             (true, None)
         } else {
             self.authorized(|client| {
@@ -130,7 +130,7 @@ impl ClientSession {
                 Ok((is_new, as_existing))
             })?
         };
-        if is_new && !self.has_proposed() {
+        if is_new && !self.request.has_proposed() {
             self.check_exchange_share()?;
             if declare.own_queue().is_some() {
                 self.check_queue_share(1)?;
@@ -150,7 +150,7 @@ impl ClientSession {
         let (outcome, at) = self.propose_for_outcome(|| command)?;
         if outcome.exchange.is_none() {
             // The exchange was deleted before it could become durable.
-            self.asked.clear();
+            self.request.asked.clear();
             return self.find_or_declare_exchange(declare);
         }
         Ok(at)
@@ -168,7 +168,7 @@ impl ClientSession {
             name,
             if_unused,
         };
-        if !self.has_proposed() {
+        if !self.request.has_proposed() {
             self.check(|topology, actor| topology.check_delete_exchange(&delete, Some(actor)))?;
         }
         self.propose_if(true, Command::DeleteExchange(delete))
@@ -179,7 +179,7 @@ impl ClientSession {
         self.await_metadata()?;
         let mut change = self.binding(spec);
         let mut is_new = true;
-        if !self.has_proposed() {
+        if !self.request.has_proposed() {
             (is_new, change.takes_over) = self.check(|topology, actor| {
                 let exists = topology.check_bind(&change, Some(actor))?;
                 Ok((!exists, topology.takes_binding_over(actor, &change)))
@@ -196,7 +196,8 @@ impl ClientSession {
             Some(history) => self.bind_with_history(change, history)?,
             None => self.propose_if(is_new || change.takes_over, Command::Bind(change))?,
         };
-        self.remember_binding(source, destination, key);
+        self.login
+            .remember_binding(&self.principal, source, destination, key);
         Ok(record)
     }
 
@@ -204,7 +205,7 @@ impl ClientSession {
     pub fn unbind(&mut self, spec: BindingSpec) -> Result<Option<Location>, Fault> {
         self.await_metadata()?;
         let change = self.binding(spec);
-        let exists = self.has_proposed()
+        let exists = self.request.has_proposed()
             || self.check(|topology, actor| topology.check_unbind(&change, Some(actor)))?;
         self.propose_if(exists, Command::Unbind(change))
     }
@@ -279,22 +280,22 @@ impl ClientSession {
     pub fn declare_queue(&mut self, spec: QueueSpec) -> Result<DeclaredQueue, Fault> {
         self.await_metadata_for_declare()?;
         let server_named = spec.name.is_none();
-        let name = spec.name.clone().or_else(|| self.declaring.take());
+        let name = spec.name.clone().or_else(|| self.request.declaring.take());
         let name = name.unwrap_or_else(|| crate::base::random::name("amq.gen-").into());
         if let Some(address) = self.find_reply_address(&name)? {
             return Ok(address);
         }
         let mut placed = spec.clone();
         // A mover's consumer ends no auto-delete queue, and no later connection knows this name.
-        placed.exclusive |= self.is_mover && server_named && spec.auto_delete;
+        placed.exclusive |= self.principal.is_mover && server_named && spec.auto_delete;
         let declare = self.placed_declare(&name, placed, false);
         let mut result = self.find_or_declare(&declare);
         while self.lost_durability_race(&result) {
-            self.asked.clear();
+            self.request.asked.clear();
             result = self.find_or_declare(&declare);
         }
         if server_named && result.as_ref().is_err_and(|fault| fault.waits) {
-            self.declaring = Some(name);
+            self.request.declaring = Some(name);
         }
         if result.as_ref().is_err_and(|fault| {
             matches!(
@@ -309,12 +310,12 @@ impl ClientSession {
             && fault.code == ReplyCode::ResourceLocked
             && self.owner_has_left(&declare.name)?
         {
-            self.asked.clear();
+            self.request.asked.clear();
             return self.declare_queue(spec);
         }
         let (Some(mut queue), at) = result? else {
             // The queue was deleted before it could become durable.
-            self.asked.clear();
+            self.request.asked.clear();
             return self.declare_queue(spec);
         };
         if declare.durable && self.is_oslo() {
@@ -324,7 +325,7 @@ impl ClientSession {
             queue = current.unwrap_or(queue);
         }
         let declared = self.describe(&queue, true, at)?;
-        self.counts.queues_declared += 1;
+        self.stats.counts.queues_declared += 1;
         Ok(declared)
     }
 
@@ -337,7 +338,9 @@ impl ClientSession {
             .queue(&self.principal.vhost, name)
             .cloned();
         match queue {
-            Some(queue) if queue.auto_delete && !queue.is_exclusive() && !self.has_proposed() => {
+            Some(queue)
+                if queue.auto_delete && !queue.is_exclusive() && !self.request.has_proposed() =>
+            {
                 // A touch also waits for a deletion that only this node has not applied, but it
                 // would revive a queue that waits for its dead letters.
                 let touch = queue.settings.dead_letter_exchange.is_none();
@@ -388,7 +391,7 @@ impl ClientSession {
         &mut self,
         declare: &DeclareQueue,
     ) -> Result<(Option<Arc<QueueInfo>>, Option<Location>), Fault> {
-        if !self.has_proposed() {
+        if !self.request.has_proposed() {
             let found = self.authorized(|client| {
                 let (topology, variables) = (client.base.topology(), client.variables());
                 let actor = client.actor(&variables);
@@ -445,11 +448,11 @@ impl ClientSession {
     /// again if the metadata has ceased to be current meanwhile. The queue may be deleted by now,
     /// and a leader counts a deleted queue as empty.
     fn await_metadata_for_declare(&mut self) -> Result<(), Fault> {
-        if self.asked.was_asked(Question::Counts)
-            && !self.has_proposed()
+        if self.request.asked.was_asked(Question::Counts)
+            && !self.request.has_proposed()
             && !self.parts.metadata.metadata_is_current(self.now_ms)
         {
-            self.asked.clear();
+            self.request.asked.clear();
         }
         self.await_metadata()
     }
@@ -476,34 +479,6 @@ impl ClientSession {
         let purged = self.purge(name);
         self.audit(Discard::Purge, name, purged.as_ref().copied());
         purged
-    }
-
-    /// The client's identity for permission checks. Outside [`ClientSession::authorized`], a check
-    /// that an external backend has not decided yet is refused.
-    pub(in crate::session) fn actor<'a>(
-        &'a self,
-        variables: &'a [(&'a str, &'a str)],
-    ) -> Actor<'a> {
-        Actor {
-            user: &self.principal.user,
-            connection: Some(self.id),
-            variables,
-            external: self.external_permissions(&self.principal.user),
-        }
-    }
-
-    /// The connection's variables of topic permissions.
-    pub(in crate::session) fn variables(&self) -> Vec<(&str, &str)> {
-        let client_id = self.principal.client_id.as_deref();
-        Vec::from_iter(client_id.map(|id| ("client_id", id)))
-    }
-
-    /// Runs a check against the metadata with the user's permissions.
-    pub(in crate::session) fn check<R>(
-        &mut self,
-        check: impl FnOnce(&leveret_topology::Topology, &Actor<'_>) -> Result<R, Refusal>,
-    ) -> Result<R, Fault> {
-        self.authorized(|client| check(&client.base.topology(), &client.actor(&client.variables())))
     }
 
     /// Proposes a command if it `is_needed`, and else waits until every node has the present state.
@@ -572,12 +547,6 @@ impl ClientSession {
         }
     }
 
-    /// Whether an earlier run of the handler has passed its checks and made its proposal, directly
-    /// or through a queue's leader.
-    pub(in crate::session) fn has_proposed(&self) -> bool {
-        self.asked.was_asked(Question::Proposal) || self.asked.was_asked(Question::Delete)
-    }
-
     /// Purges a queue without an audit entry.
     fn purge(&mut self, queue: &str) -> Result<u64, Fault> {
         let vhost = self.principal.vhost.clone();
@@ -607,7 +576,7 @@ impl ClientSession {
         let vhost = self.principal.vhost.clone();
         let mut found = None;
         // A rerun skips the checks, because its own proposal may have deleted the queue.
-        if !self.has_proposed() {
+        if !self.request.has_proposed() {
             found = self.check(|topology, actor| {
                 Ok(topology.check_delete_queue(&vhost, &queue, actor)?.cloned())
             })?;
@@ -642,7 +611,7 @@ impl ClientSession {
         }
         let is_conditional = if_empty || if_unused;
         let keeps_letters = ClusterFeature::ForwardingDeletes.is_on(&self.base)
-            && !self.asked.was_asked(Question::Counts);
+            && !self.request.asked.was_asked(Question::Counts);
         let messages = if is_conditional || keeps_letters {
             // The queue's leader checks the conditions and deletes, so that no publish or consumer
             // comes in between. Only it knows whether dead letters are pending.
@@ -655,7 +624,7 @@ impl ClientSession {
                 Answer::Purged(messages) => {
                     // A leader that finds the queue deleted answers at once. If this node still
                     // has the queue, a no-op gives it an index after the delete to wait for.
-                    let is_behind = self.asked.was_asked(Question::Proposal)
+                    let is_behind = self.request.asked.was_asked(Question::Proposal)
                         || self.base.topology().queue(&vhost, &queue).is_some();
                     return Ok((messages, self.propose_if(is_behind, Command::NoOp)?));
                 }

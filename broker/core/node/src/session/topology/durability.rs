@@ -37,9 +37,9 @@ impl ClientSession {
     /// Waits for a queue that is becoming durable, so that the client's confirms mean what it expects.
     pub(super) fn await_durable_queue(&mut self, id: QueueId) -> Result<(), Fault> {
         // A rerun that has asked for the counts is past this wait.
-        let is_due =
-            !self.asked.was_asked(Question::Counts) && self.parts.queues.is_becoming_durable(id);
-        if is_due || self.asked.was_asked(Question::Durable) {
+        let is_due = !self.request.asked.was_asked(Question::Counts)
+            && self.parts.queues.is_becoming_durable(id);
+        if is_due || self.request.asked.was_asked(Question::Durable) {
             self.ask(Question::Durable, |parts, reply| {
                 parts.queues.await_durable_for(id, reply);
                 None
@@ -87,14 +87,14 @@ impl ClientSession {
             fault.cause() == Some(FaultCause::Refused(RefusalCause::OtherDurability))
         };
         result.as_ref().is_err_and(is_refusal)
-            && self.has_proposed()
+            && self.request.has_proposed()
             && (self.accepts_other_durability()
                 || self.base.config.queues.relaxes_quorum_redeclares)
     }
 
     /// Logs, once for each connection, that the client asked for a durable queue and got another.
     pub(super) fn warn_not_durable(&mut self, queue: Resource<'_>) {
-        if !std::mem::replace(&mut self.warned_not_durable, true) {
+        if !std::mem::replace(&mut self.endings.warned_not_durable, true) {
             tracing::warn!(
                 connection = self.log_name(),
                 user = %self.principal.user,

@@ -3,22 +3,28 @@
 
 use std::sync::Arc;
 
-use leveret_topology::{Binding, Destination, Permission, QueueInfo, Refusal, Resource};
+use leveret_amqp_codec::ReplyCode;
+use leveret_topology::{
+    Binding, Compatibility, Destination, Name, Permission, QueueInfo, Refusal, Resource,
+};
 
 use crate::QueueReports;
 use crate::session::{ClientSession, Fault};
 
 impl ClientSession {
-    /// Whether the client is a shovel or a federation link of this process. Its messages keep their
-    /// originals in both directions.
-    #[inline]
-    pub fn carries_originals(&self) -> bool {
-        self.carries_originals
-    }
-
     /// Whether the node adds a timestamp to the properties of each published message.
     pub fn adds_timestamps(&self) -> bool {
         self.base.config.interceptors.timestamp.is_some()
+    }
+
+    /// The mode that the node follows.
+    pub fn compatibility(&self) -> &'static Compatibility {
+        self.base.compatibility()
+    }
+
+    /// Whether the node has applied the deletion of `stream`.
+    pub fn is_deleted(&self, stream: &QueueInfo) -> bool {
+        self.base.topology().queue_by_id(stream.id).is_none()
     }
 
     /// The name of this node.
@@ -63,6 +69,58 @@ impl ClientSession {
     pub fn queue_nodes(&self, queue: &QueueInfo) -> (Option<String>, Vec<String>) {
         let reports = QueueReports::new(&self.base, &self.parts.queues);
         (reports.leader_of(queue), reports.members_of(queue).0)
+    }
+
+    /// A queue of the virtual host, as far as this node knows it.
+    pub fn known_queue(&self, name: &str) -> Option<Arc<QueueInfo>> {
+        self.base
+            .topology()
+            .queue(&self.principal.vhost, name)
+            .cloned()
+    }
+
+    /// The bindings of a queue, as far as this node knows them.
+    pub fn known_bindings(&self, queue: &Name) -> Vec<Arc<Binding>> {
+        let (topology, queue) = (self.base.topology(), Destination::Queue(queue.clone()));
+        topology
+            .vhost(&self.principal.vhost)
+            .map(|it| it.bindings_to(&queue))
+            .unwrap_or_default()
+    }
+
+    /// Like [`ClientSession::known_bindings`], for one routing key.
+    pub fn known_bindings_with_key(&self, queue: &Name, key: &str) -> Vec<Arc<Binding>> {
+        let (topology, queue) = (self.base.topology(), Destination::Queue(queue.clone()));
+        let vhost = topology.vhost(&self.principal.vhost);
+        vhost.map_or_else(Vec::new, |it| it.bindings_with_key(&queue, key))
+    }
+
+    /// The virtual host to which the global parameter `mapping` assigns `key`.
+    pub fn mapped_vhost(&self, mapping: &str, key: &str) -> Option<Name> {
+        Some(
+            self.base
+                .topology()
+                .global_parameter(mapping)?
+                .get(key)?
+                .as_str()?
+                .into(),
+        )
+    }
+
+    /// The time by which messages age, at the current poll.
+    pub fn queue_time_ms(&self) -> u64 {
+        self.base.queue_time().clock().to_queue(self.now_ms)
+    }
+
+    /// Checks that a channel may have this many consumers.
+    pub fn check_consumer_count(&self, count: usize) -> Result<(), Fault> {
+        match self.parts.rules.restrictions().counts.consumers {
+            Some(limit) if count as u64 > limit => {
+                let text = format!("reached maximum ({limit}) of consumers per channel");
+                Err(Fault::new(ReplyCode::NotAllowed, text))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The bindings from the exchange `source` to a destination.

@@ -84,7 +84,7 @@ pub(super) fn dispatch(
             session.pause_publishers(input.u64().or(Err(SHORT))?, input.u8().or(Err(SHORT))?);
         }
         kind::QUIET_DELAY => match QuietClients::decode(body).ok_or(SHORT)? {
-            QuietClients::Present => parts.sessions.bulk.note_quiet_peer(base.now_ms()),
+            QuietClients::Present => parts.sessions.fairness.note_quiet_peer(base.now_ms()),
             QuietClients::Poll if base.scheduler().has_quiet_clients(base.now_ms()) => {
                 rpc.send_quiet_clients(from, QuietClients::Present);
             }

@@ -395,9 +395,9 @@ fn conditional_delete_waits_until_every_node_has_applied_it() {
         let mut client = ClientSession::with_principal(parts, Arc::default(), owner, principal);
         let reply = PendingReply::new(Question::Delete, Arc::default());
         reply.set(Answer::Purged(0));
-        client.asked.push(reply);
+        client.request.asked.push(reply);
         let mut waits = || {
-            client.asked.restart();
+            client.request.asked.restart();
             let fault = client.delete_queue(&"q".into(), true, false).err();
             assert!(fault.as_ref().is_none_or(|fault| fault.waits), "{fault:?}");
             fault.is_some()

@@ -39,7 +39,9 @@ const PAUSES_MAX: usize = 4;
 /// gets no return, because each of its retries would enter the history.
 #[inline]
 pub(in crate::session) fn is_only_target(client: &ClientSession, route: &[Arc<QueueInfo>]) -> bool {
-    route.iter().all(|queue| is_history_queue(&queue.name)) && !route.is_empty() && !client.is_mover
+    route.iter().all(|queue| is_history_queue(&queue.name))
+        && !route.is_empty()
+        && !client.principal.is_mover
 }
 
 impl ClientSession {
@@ -52,12 +54,12 @@ impl ClientSession {
         route: &[Arc<QueueInfo>],
     ) -> Result<bool, Fault> {
         // A request that has asked other questions cannot start again.
-        let can_wait = !self.asked.has_read_metadata();
+        let can_wait = !self.request.asked.has_read_metadata();
         let gates = &self.parts.queues.history_gates;
-        let entry = gates.enter(&mut self.history_passes, route, can_wait);
+        let entry = gates.enter(&mut self.publisher.history_passes, route, can_wait);
         if let Entry::Closed(history) = entry {
             // The publish waits for the metadata that a bind is about to change.
-            self.asked.clear();
+            self.request.asked.clear();
             self.ask(Question::Metadata, |parts, reply| {
                 let waits = parts.queues.history_gates.wake_when_open(history, reply);
                 (!waits).then_some(Answer::Ended)
