@@ -26,10 +26,17 @@ const MODULES: [(&str, &[&str]); 8] = [
         &[
             leveret_net::CHANNEL_LOG_TARGET,
             "leveret_node::session::channel",
-            "leveret_node::session::consumer_checks",
+            "leveret_node::session::consume::checks",
         ],
     ),
-    ("queue", &["leveret_node::queues", "leveret_replication"]),
+    (
+        "queue",
+        &[
+            "leveret_node::queues",
+            "leveret_body_store",
+            "leveret_replication",
+        ],
+    ),
     (
         "mirroring",
         &[

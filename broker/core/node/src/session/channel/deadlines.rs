@@ -13,7 +13,7 @@ use rustc_hash::FxHashMap;
 
 use super::settle::{Settlement, add_to_batch, unknown_tag};
 use super::{DELIVERY_BYTES, SessionChannel};
-use crate::session::consumer_checks::HolderNames;
+use crate::session::consume::checks::HolderNames;
 use crate::session::{ClientSession, Ending, Fault};
 
 /// Added to each deadline. A delivery has only the whole second in which its poll began.
@@ -137,7 +137,7 @@ impl SessionChannel {
                 consumer: consumers.get(&holder).copied(),
                 // A blocked shovel or link would keep a further copy of a message at each requeue.
                 action: match queue {
-                    Some(queue) if !client.is_mover => {
+                    Some(queue) if !client.principal.is_mover => {
                         let mode = client.base.compatibility();
                         mode.timeout_action(&topology, queue).unwrap_or_default()
                     }
