@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::peers::{DialError, Handlers, Inbound, Peers, PeersConfig};
-use leveret_cluster::version::{NEWEST, OLDEST_SERVED, Version};
+use leveret_cluster::peers::{DialError, Handlers, Inbound, Me, Peers, PeersConfig};
 use leveret_cluster::wire::encryption::Encryption;
 use leveret_cluster::wire::handshake::HandshakeError;
 use leveret_cluster::wire::hello::Cookie;
@@ -21,7 +20,7 @@ use crate::nodes::*;
 const SECRET: &[u8] = b"a private token";
 
 /// Starts a node that echoes requests.
-async fn echoing(id: u64, encryption: Encryption, version: Version) -> (Peers, u16) {
+async fn echoing(id: u64, encryption: Encryption) -> (Peers, u16) {
     let echo = |mut inbound: Inbound| async move {
         while let Ok(Some(frame)) = inbound.next().await {
             let answered = inbound
@@ -38,9 +37,13 @@ async fn echoing(id: u64, encryption: Encryption, version: Version) -> (Peers, u
         encryption,
         ..config(id)
     };
-    let (peers, port) = node(config, handlers).await;
-    peers.set_data_version(version);
-    (peers, port)
+    node(config, handlers).await
+}
+
+/// A process that has no cluster, like the CLI.
+fn outsider() -> Peers {
+    let me = Me::without_cluster(name(1)).expect("random values");
+    Peers::new(PeersConfig { me, ..config(1) }, Handlers::default())
 }
 
 /// Has node 2 at `port` echo the secret.
@@ -91,28 +94,30 @@ async fn settings_that_follow_each_other_connect_and_only_two_that_are_off_talk_
         ("optional", files.encryption("127.0.0.1", optional)),
         ("required", files.tls("127.0.0.1")),
     ];
-    for version in [OLDEST_SERVED, NEWEST] {
-        for (dialling, encryption) in &settings {
-            let (dialler, _) = echoing(1, encryption.clone(), version).await;
-            for (accepting, encryption) in &settings {
-                let (_acceptor, port) = echoing(2, encryption.clone(), version).await;
-                let expected = match [*dialling, *accepting] {
-                    ["off", "off"] => Some(true),
-                    ["required", "off" | "default"] | ["off" | "default", "required"] => None,
-                    _ => Some(false),
-                };
-                let is_plain = ask_through(&dialler, port, |_| {}).await.ok();
-                assert_eq!(is_plain, expected, "{dialling} to {accepting} at {version}");
+    for (dialling, encryption) in &settings {
+        let (dialler, _) = echoing(1, encryption.clone()).await;
+        for (accepting, encryption) in &settings {
+            let (_acceptor, port) = echoing(2, encryption.clone()).await;
+            let expected = match [*dialling, *accepting] {
+                ["off", "off"] => Some(true),
+                ["required", "off" | "default"] | ["off" | "default", "required"] => None,
+                _ => Some(false),
+            };
+            let is_plain = ask_through(&dialler, port, |_| {}).await.ok();
+            assert_eq!(is_plain, expected, "{dialling} to {accepting}");
+            if *dialling == "default" {
+                let is_plain = ask_through(&outsider(), port, |_| {}).await.ok();
+                assert_eq!(is_plain, expected, "an outsider to {accepting}");
             }
         }
     }
 }
 
 #[tokio::test]
-async fn forged_hello_does_not_downgrade_a_connection_before_the_finalize() {
-    let as_previous_release: fn(&mut [u8]) = |bytes| {
+async fn forged_hello_does_not_downgrade_a_connection_that_starts_plain() {
+    let as_version_9: fn(&mut [u8]) = |bytes| {
         if let Some(at) = bytes.windows(8).position(|part| part == b"VERSIONS") {
-            bytes[at + 10] = OLDEST_SERVED as u8;
+            bytes[at + 10] = 9;
         }
     };
     let as_switched_off: fn(&mut [u8]) = |bytes| {
@@ -120,12 +125,12 @@ async fn forged_hello_does_not_downgrade_a_connection_before_the_finalize() {
             bytes[at + 12] = 1;
         }
     };
-    let (dialler, _) = echoing(1, Encryption::Generated, OLDEST_SERVED).await;
+    let dialler = outsider();
     for (encryption, edit) in [
-        (Encryption::Generated, as_previous_release),
+        (Encryption::Generated, as_version_9),
         (Encryption::Off, as_switched_off),
     ] {
-        let (_acceptor, port) = echoing(2, encryption, OLDEST_SERVED).await;
+        let (_acceptor, port) = echoing(2, encryption).await;
         let asked = ask_through(&dialler, port, edit).await;
         assert!(matches!(asked, Err(DialError::Handshake(_))), "{asked:?}");
         ask(&dialler, port).await.expect("a direct connection");
@@ -177,8 +182,8 @@ async fn relay_with_own_key(listener: tokio::net::TcpListener, port: u16) -> Vec
 
 #[tokio::test]
 async fn relay_that_ends_the_session_gets_nothing_for_the_proof() {
-    let (dialler, _) = echoing(1, Encryption::Generated, NEWEST).await;
-    let (_acceptor, port) = echoing(2, Encryption::Generated, NEWEST).await;
+    let (dialler, _) = echoing(1, Encryption::Generated).await;
+    let (_acceptor, port) = echoing(2, Encryption::Generated).await;
     let (listener, relay_port) = bind().await;
     let relay = soon(relay_with_own_key(listener, port));
     let (answer, asked) = tokio::join!(relay, ask(&dialler, relay_port));
@@ -190,9 +195,9 @@ async fn relay_that_ends_the_session_gets_nothing_for_the_proof() {
 /// All nodes of this test share one address.
 #[tokio::test]
 async fn guesser_is_throttled_and_a_member_is_not() {
-    let (acceptor, port) = echoing(2, Encryption::Generated, NEWEST).await;
+    let (acceptor, port) = echoing(2, Encryption::Generated).await;
     acceptor.set_peers([peer(1, 1)]);
-    let (member, _) = echoing(1, Encryption::Generated, NEWEST).await;
+    let (member, _) = echoing(1, Encryption::Generated).await;
     let guessing = PeersConfig {
         cookie: Cookie::new("a guess"),
         ..config(3)

@@ -19,9 +19,9 @@ use crate::nodes::*;
 
 fn hello(node: u64, purpose: Purpose) -> Hello {
     let me = me(node);
-    // The nonce announces that the node supports only version 9.
+    // The nonce announces version 10, and that the node has encryption off.
     let mut nonce = [9; 32];
-    nonce[..12].copy_from_slice(b"VERSIONS\x09\0\x09\0");
+    nonce[..13].copy_from_slice(b"VERSIONS\x0a\0\x0a\0\x01");
     Hello {
         purpose,
         cluster: me.cluster,
@@ -30,6 +30,14 @@ fn hello(node: u64, purpose: Purpose) -> Hello {
         boot: me.boot,
         name: me.name,
         nonce,
+    }
+}
+
+/// The configuration of a node that has encryption off.
+fn plain(node: u64) -> PeersConfig {
+    PeersConfig {
+        encryption: Encryption::Off,
+        ..config(node)
     }
 }
 
@@ -72,7 +80,7 @@ async fn rest(stream: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {
     bytes
 }
 
-/// Shakes hands as release 0.6.0 does, and returns the plain stream.
+/// Shakes hands with encryption off, and returns the stream.
 async fn shake(port: u16, hello: &Hello) -> Result<Join<ReadHalf, WriteHalf>, HandshakeError> {
     let stream = split(dial(port).await);
     let route = ("127.0.0.1", &Encryption::Off);
@@ -93,7 +101,7 @@ async fn still_works(port: u16, served: &AtomicUsize) {
 
 #[tokio::test]
 async fn wrong_cookie_gets_no_proof_or_verdict() {
-    let (_peers, port, served) = victim(config(1)).await;
+    let (_peers, port, served) = victim(plain(1)).await;
     let mut stream = dial(port).await;
     let first = hello(2, Purpose::Raft).encode();
     stream.write_all(&first).await.expect("room");
@@ -127,7 +135,7 @@ async fn wrong_cookie_gets_no_proof_or_verdict() {
 
 #[tokio::test]
 async fn proof_cannot_be_replayed() {
-    let (_peers, port, served) = victim(config(1)).await;
+    let (_peers, port, served) = victim(plain(1)).await;
     // Record a valid handshake, as an eavesdropper would.
     let mut stream = dial(port).await;
     let mine = hello(2, Purpose::Session).encode();
@@ -167,7 +175,7 @@ async fn proof_cannot_be_replayed() {
 
 #[tokio::test]
 async fn garbage_and_huge_lengths_are_closed() {
-    let (_peers, port, served) = victim(config(1)).await;
+    let (_peers, port, served) = victim(plain(1)).await;
     let requests: [&[u8]; 5] = [
         b"GET / HTTP/1.1\r\nHost: example\r\n\r\n",
         b"AMQP\0\0\x09\x01",
@@ -206,7 +214,7 @@ async fn garbage_and_huge_lengths_are_closed() {
 
 #[tokio::test]
 async fn rejected_peer_gets_reason() {
-    let (peers, port, served) = victim(config(1)).await;
+    let (peers, port, served) = victim(plain(1)).await;
     let good = hello(2, Purpose::Raft);
     let cases = [
         (
@@ -275,16 +283,11 @@ async fn rejected_peer_gets_reason() {
 }
 
 #[tokio::test]
-async fn plain_peer_is_refused_after_the_finalize_unless_encryption_is_off() {
-    let tool = hello(3, Purpose::Founding);
-    for (encryption, is_refused) in [(Encryption::Generated, true), (Encryption::Off, false)] {
-        let config = PeersConfig {
-            encryption,
-            ..config(1)
-        };
-        let (peers, port, _) = victim(config).await;
-        shake(port, &tool).await.expect("the previous release");
-        peers.set_data_version(leveret_cluster::version::NEWEST);
+async fn release_that_cannot_encrypt_is_refused_unless_encryption_is_off() {
+    let mut tool = hello(3, Purpose::Founding);
+    tool.nonce[..12].copy_from_slice(b"VERSIONS\x09\0\x09\0");
+    for (config, is_refused) in [(config(1), true), (plain(1), false)] {
+        let (_peers, port, _) = victim(config).await;
         let refusal = shake(port, &tool)
             .await
             .err()
@@ -316,7 +319,7 @@ async fn wrong_node_at_address_is_rejected() {
 async fn slow_handshakes_end_and_are_bounded() {
     let slow = PeersConfig {
         timing: short(),
-        ..config(1)
+        ..plain(1)
     };
     let (_peers, port, served) = victim(slow).await;
     let begin = std::time::Instant::now();
@@ -342,7 +345,7 @@ async fn slow_handshakes_end_and_are_bounded() {
 async fn idle_connection_is_closed() {
     let slow = PeersConfig {
         timing: short(),
-        ..config(1)
+        ..plain(1)
     };
     let (_peers, port, served) = victim(slow).await;
     let mut stream = shake(port, &hello(2, Purpose::Raft)).await.expect("a peer");
@@ -401,7 +404,7 @@ async fn tls_requires_certificates_on_both_sides() {
         matches!(asked, Err(DialError::Handshake(HandshakeError::Stream(_)))),
         "{asked:?}"
     );
-    let plain = Peers::new(with(5, Encryption::Off), Handlers::default());
+    let plain = Peers::new(plain(5), Handlers::default());
     let (listener, fifth) = bind().await;
     plain.listen(listener);
     let asked = one

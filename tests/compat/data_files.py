@@ -8,8 +8,8 @@ from pathlib import Path
 from harness.servers import Leveret
 
 NEWEST = 11
-# The version of release 0.6.0, to which a start migrates older data.
-OLDEST_SERVED = 9
+# The version of release 0.7.0, to which a start migrates older data.
+OLDEST_SERVED = 10
 VERSION_FILE = "checkpoints/group-4294967295.checkpoint"
 
 

@@ -6,6 +6,7 @@ cluster/src/wire/hello.rs, handshake.rs and frame.rs describe the bytes.
 import hmac
 import os
 import socketserver
+import ssl
 import struct
 import threading
 from collections.abc import Iterator
@@ -25,13 +26,18 @@ class Listener(socketserver.ThreadingTCPServer):
 
 
 @contextmanager
-def old_peer(node: Leveret, versions: tuple[int, int] | None, cluster: bytes) -> Iterator[list[int]]:
+def old_peer(node: Leveret, versions: tuple[int, int] | None, cluster: bytes, tls: ssl.SSLContext | None = None) -> Iterator[list[int]]:
     """Answers in the place of `node`, with this range of versions. Release 0.1.0 announces none. Yields the kinds of
     the requests so far."""
     cookie = Path(node.settings["cluster.cookie_file"]).read_bytes()
     requests: list[int] = []
 
     class Peer(socketserver.StreamRequestHandler):
+        def setup(self) -> None:
+            if tls:
+                self.request = tls.wrap_socket(self.request, server_side=True)
+            super().setup()
+
         def handle(self) -> None:
             length = self.rfile.read(2)
             theirs = length + self.rfile.read(int.from_bytes(length, "little"))

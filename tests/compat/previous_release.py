@@ -53,6 +53,7 @@ RELEASES = (
     Release("0.6.0", "048ddac6", 9, "LEVERET_TEST_BINARY_0_6_0"),
     Release("0.7.0", "b3758999", 10, "LEVERET_TEST_BINARY_0_7_0"),
 )
+BY_NAME = {release.name: release for release in RELEASES}
 # The release from which a rolling upgrade starts.
 PREVIOUS = RELEASES[-1]
 # The oldest release beside which a node runs.

@@ -1,24 +1,17 @@
-"""A rolling upgrade from release 0.6.0 turns on the encryption between nodes."""
+"""Nodes and CLIs of this release and of the previous one encrypt their connections to each other."""
 
 import os
 import subprocess
 
 import pika
 import pytest
-import upgrade_steps
 from harness.authority import Authority
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of
 from harness.wiretap import wiretap
-from previous_release import OLDEST_PEER
-from test_rolling_upgrade import closing, new, restart_with, until  # noqa: F401
+from test_rolling_upgrade import closing, new, old, restart_with  # noqa: F401
 
 # ruff: noqa: F811
 pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
-
-
-@pytest.fixture
-def old():
-    return str(OLDEST_PEER.binary())
 
 
 def replicate(cluster, body):
@@ -31,9 +24,9 @@ def replicate(cluster, body):
     return body
 
 
-def test_upgraded_nodes_encrypt_at_once_and_refuse_plain_peers_after_the_finalize(old, new, tmp_path, closing):
+def test_nodes_and_clis_with_generated_keys_connect_to_the_old_release(old, new, tmp_path, closing):
     cluster = Cluster(old, tmp_path, **{"cluster.queue_groups": 1})
-    first, second, third = cluster.nodes
+    first = cluster.nodes[0]
 
     def command_with_cookie(binary):
         words = ["--node", f"{name_of(first)}:{cluster.ports[0]}", "--erlang-cookie", cluster.cookie.read_text(), "list_users"]
@@ -43,24 +36,11 @@ def test_upgraded_nodes_encrypt_at_once_and_refuse_plain_peers_after_the_finaliz
     with wiretap(cluster) as tap:
         closing(cluster).start()
         assert "guest" in command_with_cookie(new)
-        for node in first, second:
+        for node in cluster.nodes:
             restart_with(node, new)
-        assert tap.has_seen(replicate(cluster, b"for the old release"))
-        assert "guest" in command_with_cookie(old) and "TLS: not required until" in ctl(first, "status")
-        restart_with(third, new)
-        assert not tap.has_seen(replicate(cluster, b"before the finalize"))
-        restart_with(third, old)
-        assert tap.has_seen(replicate(cluster, b"after a rollback"))
-        restart_with(third, new)
-        assert not any("rejected an inter-node connection: hello" in node.log() for node in cluster.nodes)
-
-        until(lambda: "finalize_upgrade" in ctl(first, "doctor", code=None), "the finalize is due")
-        upgrade_steps.run(first, upgrade_steps.FINALIZE)
-        restart_with(first, new)
-        assert not tap.has_seen(replicate(cluster, b"after the finalize"))
-        assert "guest" in command_with_cookie(new) and "TLS: enabled" in ctl(first, "status")
-        assert "plain connections are refused" in command_with_cookie(old)
-        until(lambda: "plain connections are refused" in first.log(), "the node logs the refusal")
+            assert not tap.has_seen(replicate(cluster, b"a private token"))
+        assert "guest" in command_with_cookie(old) and "TLS: enabled" in ctl(first, "status")
+        assert not tap.has_seen(b"list_users")
 
 
 def test_nodes_with_certificates_connect_to_the_old_release(old, new, tmp_path, closing):

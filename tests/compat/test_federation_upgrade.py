@@ -3,7 +3,7 @@
 import pytest
 from harness.federation import channel_to, federate
 from harness.management import start
-from previous_release import OLDEST_PEER
+from previous_release import BY_NAME
 
 # The test may have to build the release.
 pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
 def test_link_polls_an_auto_delete_queue_of_a_broker_that_would_end_it(launch):
     up = launch("up")
-    up.binary = str(OLDEST_PEER.binary())
+    up.binary = str(BY_NAME["0.6.0"].binary())
     down = start(launch, "down")
     with up.start(), down.server:
         upstream, downstream = channel_to(up.url()), channel_to(down.server.url())

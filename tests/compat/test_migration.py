@@ -1,4 +1,4 @@
-"""A start migrates the data of the releases before 0.6.0. These tests need only the binary under test.
+"""A start migrates the data of the releases before 0.7.0. These tests need only the binary under test.
 
 test_stored_data.py migrates every fixture and checks its content. The crashes of a standalone migration are in the Rust
 tests of `leveret-node`, on a simulated disk.
@@ -6,6 +6,7 @@ tests of `leveret-node`, on a simulated disk.
 
 import json
 import shutil
+import ssl
 import subprocess
 
 import pytest
@@ -15,6 +16,7 @@ import stored_message_keys
 import stored_rabbitmq_43
 import stored_routing_keys
 from data_files import NEWEST, OLDEST_SERVED, cluster_id, contents, data_version, rewrite_entry
+from harness.authority import Authority
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status, wait_for_voters
 from harness.federation import set_upstream, until
 from harness.servers import StartFailed, free_port, serves
@@ -24,7 +26,7 @@ from test_stored_data import check_definitions, check_messages, unpack  # noqa: 
 pytestmark = pytest.mark.leveret_only
 
 BEGUN, RAISED, FINISHED = "migrating the data of an earlier release", "raised the data version", "migrated the data"
-OLD_RELEASE, NOT_FINALIZED = "runs a release before 0.6.0", "its upgrade is not finalized"
+OLD_RELEASE, NOT_FINALIZED = "runs a release before 0.7.0", "its upgrade is not finalized"
 # The fixtures of version 1 whose shovel is in the journal, and in no checkpoint.
 ONE_AND_THREE = pytest.mark.parametrize("fixture", ["standalone-killed", "cluster-stopped"])
 
@@ -159,7 +161,7 @@ def test_too_little_disk_space_changes_nothing(unpack, fixture):  # noqa: F811
     assert contents(node) == before
 
 
-@pytest.mark.parametrize("versions", [None, (8, 8)], ids=["0.1.0", "0.5.0"])
+@pytest.mark.parametrize("versions", [None, (9, 9)], ids=["0.1.0", "0.6.0"])
 def test_member_exits_beside_an_old_release(unpack, versions):  # noqa: F811
     nodes, _ = unpack("v1", "cluster-stopped", False)
     node, peer, _ = nodes.nodes
@@ -171,22 +173,62 @@ def test_member_exits_beside_an_old_release(unpack, versions):  # noqa: F811
         until(lambda: RAISED in node.log(), "the node migrates")
 
 
+def test_member_with_certificates_exits_beside_an_old_release(unpack, tmp_path):  # noqa: F811
+    nodes, _ = unpack("v9-0.6.0", "cluster-stopped", False)
+    node, peer, _ = nodes.nodes
+    authority = Authority(tmp_path / "authority", "between nodes")
+    identity = authority.server()
+    files = zip(("cacertfile", "certfile", "keyfile"), (authority.pem, *identity), strict=True)
+    node.settings.update({f"cluster.ssl_options.{name}": path for name, path in files})
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*identity)
+    with old_peer(peer, (9, 9), cluster_id(node), tls):
+        check_exits_unchanged(node, f"{name_of(peer)} {OLD_RELEASE}")
+
+
+@ONE_AND_THREE
+def test_first_start_imports_no_definitions_that_the_old_release_has_imported(unpack, fixture, tmp_path):  # noqa: F811
+    nodes, _ = unpack("v9-0.6.0", fixture, False)
+    file = tmp_path / "definitions.json"
+    for node in nodes.nodes:
+        node.settings["load_definitions"] = str(file)
+
+    def write(*vhosts):
+        file.write_text(json.dumps({"users": [{"name": "guest", "password": "replaced", "tags": ""}], "vhosts": [{"name": name} for name in vhosts]}))
+
+    # This start migrates the data, and then fails. The next one must still know that they are old.
+    file.write_text("{")
+    for node in nodes.nodes:
+        node.start(wait=False)
+    until(lambda: any(FINISHED in node.log() and node.process.poll() for node in nodes.nodes), "a node fails after its migration")
+    # The others fail too, or wait for a majority.
+    for node in nodes.nodes:
+        node.process.kill()
+        node.wait()
+    write("deleted")
+    nodes.start()
+    nodes.stop()
+    write("deleted", "added")
+    nodes.start()
+    assert [nodes.apis[0].get(f"/vhosts/{name}").status for name in ("deleted", "added")] == [404, 200]
+
+
 def test_empty_node_exits_beside_an_old_release(empty_cluster):
     node, peer, _ = empty_cluster.nodes
-    with old_peer(peer, (8, 8), b"an older cluster"):
+    with old_peer(peer, (9, 9), b"an older cluster"):
         check_exits_unchanged(node, OLD_RELEASE)
     node.start(wait=False)
     until(lambda: "waiting for the cluster" in node.log(), "the node looks for its cluster")
-    with old_peer(peer, (8, 8), b"an older cluster") as requests:
+    with old_peer(peer, (9, 9), b"an older cluster") as requests:
         assert node.wait() == 1
     assert OLD_RELEASE in node.log() and set(requests) == {ASK}
 
 
 def test_no_node_starts_or_joins_beside_an_unfinalized_release(unpack):  # noqa: F811
-    nodes, _ = unpack("v8-0.5.0", "cluster-stopped", False)
+    nodes, _ = unpack("v9-0.6.0", "cluster-stopped", False)
     member, peer, empty = nodes.nodes
     shutil.rmtree(empty.data_dir)
-    with old_peer(peer, (8, 9), cluster_id(member)) as requests:
+    with old_peer(peer, (9, 10), cluster_id(member)) as requests:
         for node in member, empty:
             check_exits_unchanged(node, f"{NOT_FINALIZED}.*finalize_upgrade")
         empty.settings = {key: value for key, value in empty.settings.items() if not key.startswith("cluster_formation.")}

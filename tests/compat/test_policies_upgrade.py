@@ -1,16 +1,25 @@
-"""Partial policies begin at the finalize, and make no queue drop. So does the wait of a temporary delayed exchange."""
+"""Partial policies begin at the migration, and make no queue drop. So does the wait of a temporary delayed exchange."""
 
 import pytest
-from harness.cluster import ctl
+from previous_release import BY_NAME
 from test_stored_data import unpack  # noqa: F401 (a fixture)
 
-pytestmark = pytest.mark.leveret_only
+# The test may have to build the release.
+pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
 
 @pytest.mark.parametrize("data", ["standalone-stopped", "cluster-stopped"])
-def test_finalize_gives_the_target_but_not_the_limits(unpack, data):  # noqa: F811
+def test_migration_gives_the_target_but_not_the_limits(unpack, data):  # noqa: F811
     nodes, _ = unpack("v9-0.6.0", data, False)
-    nodes.start()
+    new = nodes.nodes[0].binary
+
+    def start_with(binary):
+        for node in nodes.nodes:
+            node.binary = binary
+        nodes.start()
+
+    # This release serves at version 9.
+    start_with(str(BY_NAME["0.7.0"].binary()))
     api, target = nodes.apis[0], {"dead-letter-exchange": "amq.fanout", "delivery-limit": 1}
     for queue, definitions in ("targeted", [target | {"max-length": 1}]), ("limited", [{"max-length": 1}, {"max-length": 1, "delivery-limit": 1}]):
         assert api.put(f"/queues/%2F/{queue}", {"durable": True}).status == 201
@@ -27,12 +36,9 @@ def test_finalize_gives_the_target_but_not_the_limits(unpack, data):  # noqa: F8
         return [api.get(f"/queues/%2F/{queue}").json.get("effective_policy_definition") or {} for queue in ("targeted", "limited")]
 
     assert in_force() == [{}, {}]
-    api.eventually("/cluster-version", lambda versions: versions["finalize_due"])
-    assert "targeted" in ctl(nodes.nodes[0], "doctor", "--formatter", "json", code=None)
-    ctl(nodes.nodes[0], "finalize_upgrade")
-    assert in_force() == [target, {}]
-    channel.declare("synced", durable=True)
-    nodes.nodes[0].kill()
-    nodes.nodes[0].start()
-    api.eventually("/exchanges/%2F/temporary", lambda exchange: exchange["type"] == "topic")
-    assert in_force() == [target, {}]
+    # The first start replays the old release's log, and the second also the migration's.
+    for _ in range(2):
+        nodes.kill()
+        start_with(new)
+        api.eventually("/exchanges/%2F/temporary", lambda exchange: exchange["type"] == "topic")
+        assert in_force() == [target, {}]

@@ -1,4 +1,4 @@
-"""Upgrades from the binaries of the releases before 0.6.0, with all nodes stopped. Collected only with `--long`."""
+"""Upgrades from the binaries of the releases before 0.7.0, with all nodes stopped. Collected only with `--long`."""
 
 from contextlib import closing
 
@@ -64,7 +64,7 @@ def test_cluster_is_upgraded_only_with_all_nodes_stopped(release, new, tmp_path)
         with pytest.raises(StartFailed, match=f"format {OLDEST_SERVED}, this version of leveret reads format 1|the data is at version {OLDEST_SERVED}, and"):
             third.start()
         assert contents(third) == before
-        # The migration's version is that of 0.6.0.
+        # The migration's version is that of 0.7.0.
         for binary in OLDEST_PEER.binary(), new:
             third.kill()
             third.binary = str(binary)

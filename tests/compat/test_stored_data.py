@@ -1,5 +1,5 @@
 """Data folders that a release wrote open whole, and the nodes go on working with them. A start migrates those
-below version 9.
+below version 10.
 
 The fixtures are in `data/`; `write_stored_data.py` wrote them. The nodes get new ports and another
 folder. Their names and the machine's boot id are given to them, so nothing depends on this host.

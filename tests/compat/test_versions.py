@@ -55,10 +55,8 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     assert state() == (OLDEST_SERVED, True, "disabled")
     assert "run `leveret ctl finalize_upgrade`" in ctl(node, "cluster_status")
     assert data_version(node) == OLDEST_SERVED
-    shovel = {"value": {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-exchange": "amq.direct", "dest-unroutable": "drop"}}
-    assert "needs cluster version 10" in api.put("/parameters/shovel/%2F/new", shovel).json["reason"]
     assert api.put(f"/feature-flags/{FLAG}/enable", {}).status == 204
-    assert api.put("/parameters/shovel/%2F/new", shovel).status == 201
+    assert state() == (NEWEST, False, "enabled")
 
     nodes.stop()
     write_data_version(node, NEWEST + 1)
@@ -103,7 +101,7 @@ def test_node_that_waits_for_its_cluster_does_not_finalize(pytestconfig, tmp_pat
 
 
 def test_interrupted_finalize_completes_by_itself(unpack):  # noqa: F811
-    nodes, _ = unpack("v9-0.6.0", "cluster-stopped", False)
+    nodes, _ = unpack("v10-0.7.0", "cluster-stopped", False)
     # The first step of a finalize, after which all nodes have stopped.
     write_data_version(nodes.nodes[2], NEWEST)
     nodes.start()

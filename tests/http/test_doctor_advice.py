@@ -415,16 +415,12 @@ def test_failed_links(launch):
 
 
 def test_shovel_with_unroutable_messages(node):
-    node.stop()
-    (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
-    client = connect(node.start())
+    client = connect(node)
     fill(client, "outbox")
     client.declare("orders", durable=True)
     client.bind("orders", "amq.direct", "other")
     shovel = {"src-uri": "amqp://", "src-queue": "outbox", "dest-uri": "amqp://", "dest-exchange": "amq.direct"}
     ctl(node, "set_parameter", "shovel", "move", json.dumps(shovel))
-    cure(node, "shovel_drops", "dropped 1 message", by_hand=lambda: ctl(node, "finalize_upgrade"), client=client)
-    fill(client, "outbox")
     cure(node, "shovel_blocked", "no binding", by_hand=lambda: client.bind("orders", "amq.direct", "outbox"), client=client)
 
 
@@ -456,25 +452,25 @@ def test_data_of_an_earlier_release(node):
         ctl(node, "set_parameter", "federation-upstream", "up", json.dumps({"uri": uri}))
 
     set_upstream(f"{uri}?verify=verify_none&set_by=upgrade")
-    ctl(node, "set_topic_permissions", "guest", "amq.topic", r"^\w+$", ".*")
+    connect(node).exchange("own", durable=True, arguments={"alternate-exchange": "amq.fanout"})
+    ctl(node, "set_permissions", "guest", ".*", "^(?!amq.fanout)", ".*")
     node.stop()
     # Without this file the directory counts as that of release 0.1.0.
     (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
     client = connect(node.start())
-    cure(node, "access_changes", "user 'guest'", by_hand=lambda: ctl(node, "clear_topic_permissions", "guest"), client=client)
+    cure(node, "access_changes", "user 'guest'", by_hand=lambda: ctl(node, "set_permissions", "guest", ".*", ".*", ".*"), client=client)
     cure(node, "finalize_due", client=client)
     cure(node, "unverified_link", by_hand=lambda: set_upstream(uri), client=client)
 
 
-def test_dead_letters_are_kept_from_the_finalize_on(node):
+def test_dead_letters_that_the_previous_release_drops_are_kept(node):
     arguments = {"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     connect(node).declare("source", durable=True, arguments=arguments)
     node.stop()
     (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
     client = connect(node.start())
-    client.put("source", b"dropped")
-    assert cure(node, "queue_will_keep", by_hand=lambda: ctl(node, "finalize_upgrade"), client=client)["queue"] == "source"
     client.put("source", b"kept")
+    assert cure(node, "queue_will_keep", by_hand=lambda: ctl(node, "finalize_upgrade"), client=client)["queue"] == "source"
     cure(node, "dead_letters_stuck", "retries 1.", by_hand=lambda: client.declare("dead", durable=True), client=client)
     assert client.bodies("dead") == [b"kept"]
 

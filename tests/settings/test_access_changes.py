@@ -1,6 +1,5 @@
 """`config check` and `doctor` name the users whose access an upgrade changes."""
 
-import json
 import subprocess
 
 import pytest
@@ -11,14 +10,9 @@ pytestmark = pytest.mark.leveret_only
 EXPECTED = {"pattern", "events", "forwarder"}
 
 
-def test_affected_users_are_named_until_the_finalize(launch):
+def test_affected_users_are_named_beside_an_old_release(launch):
     node, api, _ = management.start(launch, "changes", **{"leveret.event_exchange": "true"})
     with node:
-        # Without this file the directory counts as that of release 0.1.0.
-        node.stop()
-        (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
-        node.start()
-        api.eventually("/whoami", bool)
         for user, read in ("pattern", r"^\w+$"), ("events", ".*"), ("forwarder", "^q$"), ("ordinary", "^q$"):
             api.put(f"/users/{user}", {"password": "secret", "tags": ""})
             api.put(f"/permissions/%2F/{user}", {"configure": "", "write": ".*", "read": read})
@@ -28,13 +22,12 @@ def test_affected_users_are_named_until_the_finalize(launch):
         def named():
             command = [node.binary, "config", "check", "--data-dir", node.data_dir, "--set", "leveret.event_exchange=true"]
             checked = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout
-            findings = json.loads(ctl(node, "doctor", "--formatter", "json", code=None))["findings"]
-            diagnosed = str([finding for finding in findings if finding["kind"] == "access_changes"]).replace("\\", "")
-            return [{name for name in {*EXPECTED, "ordinary", "guest"} if f"user '{name}'" in text} for text in (checked, diagnosed)]
+            return {name for name in {*EXPECTED, "ordinary", "guest"} if f"user '{name}'" in checked}
 
-        assert named() == [EXPECTED, EXPECTED]
-        ctl(node, "finalize_upgrade")
-        assert named() == [set(), set()]
+        assert named() == set()
+        # Without this file the directory counts as that of release 0.1.0.
+        (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
+        assert named() == EXPECTED
 
 
 def test_routes_beyond_the_permissions_are_named_until_the_finalize(launch):

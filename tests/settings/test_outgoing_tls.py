@@ -157,11 +157,13 @@ def test_links_of_an_earlier_release_verify_their_server(launch, authority):
         federate(api, "%2F", f"{upstream}?verify=verify_none&set_by=upgrade")
         # Without this file the directory counts as that of release 0.1.0.
         server.stop()
-        (server.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
+        (version_file := server.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
         server.start()
         for path in ("/shovels", "/federation-links"):
             api.eventually(path, lambda rows: "Name the server's CA" in json.dumps(rows))
         assert not any(shovel_calls + upstream_calls) and len(unverified(server)) == 1
+        # The check names the links only beside a node that has not migrated its data.
+        version_file.unlink()
         checked = subprocess.run([server.binary, "config", "check", "--data-dir", server.data_dir], capture_output=True, text=True, timeout=60, check=True)
         assert "federation-upstream 'up' in vhost '/' will verify its server" in checked.stdout
 

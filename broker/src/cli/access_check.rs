@@ -16,7 +16,7 @@ use leveret_topology::{
 
 const TIMEOUT_S: &str = "30";
 
-/// One line for each change. There are none unless a node runs on data that are not finalized.
+/// One line for each change. There are none unless a node runs on data below version 10.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let version = leveret_cluster::version::read(&HostDisk, &config.node.data_dir).ok();
     let version = version.filter(|version| !ClusterFeature::RabbitMqPolicyPatterns.is_in(*version));

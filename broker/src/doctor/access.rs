@@ -1,4 +1,4 @@
-//! The facts about the users, policies and links whose effect an upgrade changes.
+//! The facts about the users and links whose effect an upgrade changes.
 
 use leveret_bytes::ClusterFeature;
 use leveret_doctor::facts::Facts;
@@ -11,15 +11,9 @@ pub(super) fn gather(node: &Node, facts: &mut Facts) {
         let names = [link.vhost, link.component, link.name].map(|name| name.to_string());
         facts.unverified_links.push(names.into());
     }
-    if !ClusterFeature::RabbitMqPolicyPatterns.is_in(version) {
-        let changes = topology
-            .vhosts()
-            .flat_map(|vhost| topology.access_changes(vhost));
-        facts.access_changes = changes.collect();
-    }
     if !ClusterFeature::RouteAuthors.is_in(version) {
         let vhosts = topology.vhosts();
         let changes = vhosts.flat_map(|vhost| topology.route_changes(vhost));
-        facts.access_changes.extend(changes);
+        facts.access_changes = changes.collect();
     }
 }

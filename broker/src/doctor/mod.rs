@@ -19,8 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::{ClusterFeature, DataFeature};
-use leveret_cluster::version::NEWEST;
+use leveret_bytes::DataFeature;
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Facts, Scope};
 use leveret_management::{ApiSlot, Past, entries_behind};
@@ -123,41 +122,26 @@ pub(crate) fn gather(
     facts
 }
 
-/// The queues that drop messages only until the upgrade is finalized.
-fn will_keep(node: &Node, facts: &Facts) -> BTreeMap<u64, facts::Dropped> {
-    let version = node.base().cluster_version();
-    if DataFeature::LetterLines.is_in(version) {
-        return BTreeMap::new();
+/// The queues whose stuck letters release 0.7.0 drops. There are none once the upgrade is finalized.
+fn will_keep(node: &Node, facts: &Facts) -> BTreeSet<u64> {
+    if DataFeature::LetterLines.is_in(node.base().cluster_version()) {
+        return BTreeSet::new();
     }
-    let topology = node.topology();
     let dropped = |queue: &QueueInfo| {
-        if ClusterFeature::KeptMessages.is_in(version) {
-            let settings = &queue.settings;
-            let is_limited = settings.max_length.is_some() || settings.max_length_bytes.is_some();
-            let makes_letters = settings.dead_letter_exchange.is_some()
-                && (is_limited || settings.message_ttl_ms.is_some());
-            // A message can also expire by its own TTL.
-            let has_stuck = facts.stuck_dead_letters.contains_key(&queue.id.0);
-            let drops = queue.keeps_dead_letters(version)
-                && queue.delayed_exchange().is_none()
-                && !(is_limited && settings.prefers_backpressure());
-            (drops && (makes_letters || has_stuck)).then_some(facts::Dropped::StuckLetters)
-        } else if queue.delayed_exchange().is_some() {
-            Some(facts::Dropped::DueMessages)
-        } else if queue.settings.dead_letter_exchange.is_none() {
-            if topology.vhost(&queue.vhost)?.has_partial_target(queue) {
-                return Some(facts::Dropped::WithoutPolicy);
-            }
-            (queue.keeps_exhausted(NEWEST)).then_some(facts::Dropped::Exhausted)
-        } else {
-            let changes = queue.keeps_dead_letters(NEWEST) && !queue.keeps_dead_letters(version);
-            changes.then_some(facts::Dropped::DeadLetters)
-        }
+        let settings = &queue.settings;
+        let is_limited = settings.max_length.is_some() || settings.max_length_bytes.is_some();
+        let makes_letters = settings.dead_letter_exchange.is_some()
+            && (is_limited || settings.message_ttl_ms.is_some());
+        // A message can also expire by its own TTL.
+        let has_stuck = facts.stuck_dead_letters.contains_key(&queue.id.0);
+        queue.keeps_dead_letters()
+            && queue.delayed_exchange().is_none()
+            && !(is_limited && settings.prefers_backpressure())
+            && (makes_letters || has_stuck)
     };
-    let queues = topology.queues();
-    queues
-        .filter_map(|queue| Some((queue.id.0, dropped(queue)?)))
-        .collect()
+    let topology = node.topology();
+    let queues = topology.queues().filter(|queue| dropped(queue));
+    queues.map(|queue| queue.id.0).collect()
 }
 
 fn damage(report: leveret_stats::DamageReport) -> facts::Damage {

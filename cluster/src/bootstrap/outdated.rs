@@ -1,9 +1,8 @@
 //! Finds the running nodes beside which this build must not start.
 //!
-//! A release before 0.6.0 shares no version with this build. A member of 0.6.0 that is not
+//! A release before 0.7.0 shares no version with this build. A member of 0.7.0 that is not
 //! finalized would raise its data version as soon as it saw that of this node, which rules out its
-//! rollback and skips the marks of a finalize. The check uses only bootstrap connections, which
-//! change nothing on a peer.
+//! rollback. The check uses only bootstrap connections, which change nothing on a peer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,22 +16,22 @@ use crate::peers::Peers;
 use crate::version::{OLDEST_SERVED, VersionRange};
 use crate::wire::hello::ClusterId;
 
-/// How long a member of 0.6.0 may take to raise its data version. A new member has none yet.
+/// How long a member of 0.7.0 may take to raise its data version. A new member begins at 9.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node that must be upgraded, finalized or stopped first.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutdatedPeer {
-    /// The node's build is older than 0.6.0.
+    /// The node's build is older than 0.7.0.
     #[error(
-        "{0} runs a release before 0.6.0, and this release cannot run beside it. Stop all nodes, \
+        "{0} runs a release before 0.7.0, and this release cannot run beside it. Stop all nodes, \
          install this release on each of them, and start them again"
     )]
     OldRelease(NodeName),
-    /// The node runs 0.6.0 on data of an earlier version.
+    /// The node runs 0.7.0 on data of an earlier version.
     #[error(
-        "{0} runs release 0.6.0, and its upgrade is not finalized. Run `leveret ctl \
-         finalize_upgrade` while all members run 0.6.0. Or stop all nodes, install this release on \
+        "{0} runs release 0.7.0, and its upgrade is not finalized. Run `leveret ctl \
+         finalize_upgrade` while all members run 0.7.0. Or stop all nodes, install this release on \
          each of them, and start them again"
     )]
     NotFinalized(NodeName),
@@ -52,7 +51,7 @@ impl OutdatedPeer {
     }
 }
 
-/// The first outdated node among those that have answered. A node of 0.6.0 announces version 1
+/// The first outdated node among those that have answered. A node of 0.7.0 announces version 9
 /// until it is a member, so only a member counts as not finalized.
 pub(super) fn find(peers: &Peers, answers: &BTreeMap<NodeName, Answer>) -> Option<OutdatedPeer> {
     answers.iter().find_map(|(name, answer)| {
@@ -95,12 +94,12 @@ mod tests {
     fn only_a_finalized_previous_release_or_a_later_build_is_accepted() {
         let name = NodeName::parse("a@h").expect("a name");
         let judge = |min, max| OutdatedPeer::of(&name, VersionRange { min, max });
-        for (min, max) in [(1, 1), (5, 8), (8, 8)] {
+        for (min, max) in [(1, 1), (5, 8), (8, 9), (9, 9)] {
             let old = OutdatedPeer::OldRelease(name.clone());
             assert_eq!(judge(min, max), Some(old));
         }
-        assert_eq!(judge(8, 9), Some(OutdatedPeer::NotFinalized(name.clone())));
-        for (min, max) in [(9, 9), (1, NEWEST), (9, NEWEST), (NEWEST, NEWEST + 1)] {
+        assert_eq!(judge(9, 10), Some(OutdatedPeer::NotFinalized(name.clone())));
+        for (min, max) in [(10, 10), (1, NEWEST), (10, NEWEST), (NEWEST, NEWEST + 1)] {
             assert_eq!(judge(min, max), None);
         }
     }

@@ -203,13 +203,13 @@ mod tests {
         }]);
 
         let up_to = |max| VersionRange { min: 1, max };
-        let refused = connect(port, up_to(8)).await;
-        let text = "requires version 9, and the newest version of n2@h is 8";
+        let refused = connect(port, up_to(9)).await;
+        let text = "requires version 10, and the newest version of n2@h is 9";
         assert!(refused.expect_err("too old").contains(text));
         assert_eq!(connect(port, up_to(OLDEST_SERVED)).await, Ok(()));
         peers.set_data_version(NEWEST);
         let refused = connect(port, up_to(OLDEST_SERVED)).await;
-        let text = format!("requires version {NEWEST}, and the newest version of n2@h is 9");
+        let text = format!("requires version {NEWEST}, and the newest version of n2@h is 10");
         assert!(refused.expect_err("too old").contains(&text));
 
         let later = |min| VersionRange {

@@ -30,8 +30,8 @@ pub type Version = u16;
 
 /// The version of release 0.1.0.
 pub const V1: Version = 1;
-/// The oldest version at which a node serves: that of release 0.6.0.
-pub const OLDEST_SERVED: Version = 9;
+/// The oldest version at which a node serves: that of release 0.7.0.
+pub const OLDEST_SERVED: Version = 10;
 /// The newest version that this build supports.
 pub const NEWEST: Version = 11;
 

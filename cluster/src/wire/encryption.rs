@@ -7,7 +7,6 @@
 use std::io;
 use std::sync::{Arc, LazyLock};
 
-use leveret_bytes::DataFeature;
 use leveret_tls::{Verifier, explained};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -18,9 +17,9 @@ use rustls::{CipherSuite, ClientConfig, ConnectionCommon, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::frame::Integrity;
+use super::hello::Hello;
 use super::tls::Tls;
 use super::{Stream, tls_stream};
-use crate::version::VersionRange;
 
 /// The first bytes of a TLS handshake. As the length of a hello they would be over its limit.
 pub(super) const TLS_PREFIX: [u8; 2] = [0x16, 0x03];
@@ -36,7 +35,7 @@ const _: () = assert!(u16::from_le_bytes(TLS_PREFIX) as usize > super::hello::HE
 pub enum Encryption {
     /// Plain, unless the peer wants TLS.
     Off,
-    /// TLS with a generated key. Release 0.6.0 may talk plain until the upgrade is finalized.
+    /// TLS with a generated key.
     #[default]
     Generated,
     /// TLS with the operator's certificates.
@@ -46,14 +45,15 @@ pub enum Encryption {
 /// What protects one connection.
 pub(super) enum Protection {
     Plain,
-    /// Mutual TLS with release 0.6.0, which does not bind its proofs.
+    /// Mutual TLS with a release before 0.7.0, which does not bind its proofs. Each side needs the
+    /// other's hello to recognise the release, and to say why it refuses.
     Certificates,
     /// TLS, with the keying material that the proofs cover.
     Bound([u8; 32]),
 }
 
 impl Protection {
-    /// Release 0.6.0 expects checksums inside TLS too.
+    /// A release before 0.7.0 expects checksums inside TLS too.
     pub(super) fn integrity(&self) -> Integrity {
         match self {
             Protection::Plain | Protection::Certificates => Integrity::Checksums,
@@ -63,11 +63,14 @@ impl Protection {
 }
 
 impl Encryption {
-    /// Whether a node that announces the range `own` makes and accepts plain connections.
-    pub(super) fn allows_plain(&self, own: VersionRange) -> bool {
+    /// Whether a dialler sends its hello `me` before any TLS.
+    ///
+    /// A process without a cluster does, because only then does a release before 0.7.0 answer. The
+    /// [check at a start](crate::bootstrap::outdated) would otherwise miss such a node.
+    pub(super) fn starts_plain(&self, me: &Hello) -> bool {
         match self {
             Encryption::Off => true,
-            Encryption::Generated => !DataFeature::EncryptedPeers.is_in(own.min),
+            Encryption::Generated => me.cluster == [0; 16],
             Encryption::Certificates(_) => false,
         }
     }
@@ -128,8 +131,8 @@ impl Encryption {
             Ok(Protection::Certificates)
         } else {
             Err(io::Error::other(
-                "the peer uses TLS, and does not bind the cookie to it. Release 0.6.0 with \
-                 certificates connects only to nodes that require certificates",
+                "the peer uses TLS, and does not bind the cookie to it. A release before 0.7.0 \
+                 with certificates connects only to nodes that require certificates",
             ))
         }
     }

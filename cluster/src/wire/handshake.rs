@@ -12,10 +12,10 @@
 //!
 //! A *bound* proof covers keying material of its TLS session. A relay in the middle has two
 //! sessions, so it cannot pass the proof on. The unbound form serves plain connections, and the
-//! mutual TLS of release 0.6.0.
+//! mutual TLS of releases before 0.7.0.
 //!
-//! A dialler that may have to talk plain starts with its hello, and the acceptor upgrades the
-//! connection if either side wants that. The unbound proofs cover both hellos, so a forged hello
+//! A dialler that has encryption off, or has no cluster, starts with its hello. The acceptor upgrades
+//! the connection if either side wants that. The unbound proofs cover both hellos, so a forged hello
 //! cannot keep two such nodes from encrypting.
 //!
 //! The dialler proves itself first, and gets no proof or verdict if it fails. Neither side reads
@@ -114,7 +114,7 @@ pub async fn dial(
 ) -> Result<Connected, HandshakeError> {
     let mine = me.encode();
     let mut prefix = START_TLS;
-    if encryption.allows_plain(me.versions()) {
+    if encryption.starts_plain(me) {
         put(&mut stream.1, &mine).await?;
         prefix = read_array(&mut stream.0).await?;
     }
@@ -195,7 +195,7 @@ pub(crate) async fn receive(
     };
     let mut me = me(&hello)?;
     let is_plain = matches!(protection, Protection::Plain);
-    let is_too_open = is_plain && !encryption.allows_plain(me.versions());
+    let is_too_open = is_plain && !encryption.is_off();
     if is_too_open {
         // The handshake goes on only to give the reason, and anyone can get this far.
         (me.cluster, me.disk_id) = ([0; 16], 0);

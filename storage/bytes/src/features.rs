@@ -3,8 +3,8 @@
 //! Code asks whether a named feature is on, and never compares a version with a number. The
 //! feature's type says which version decides. `docs/internals/versions.md` explains the two.
 //!
-//! A node serves only at version 9 or later. An earlier feature has a row only while a reader, a rule
-//! of replay or the migration of old data depends on it.
+//! A node serves only at version 10 or later. An earlier feature has a row only while a reader, a
+//! rule of replay or the migration of old data depends on it.
 
 use std::sync::Arc;
 

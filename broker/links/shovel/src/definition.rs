@@ -295,15 +295,6 @@ impl Definition {
         }
     }
 
-    /// Whether the shovel keeps a message that matches no binding only from cluster version 10 on.
-    pub fn drops_until_finalize(&self) -> bool {
-        let has_bindings = match &self.target {
-            Target::Exchange(name, _) => name.as_deref() != Some("") && self.dest_address.is_none(),
-            Target::Queue(_) => false,
-        };
-        has_bindings && self.ack_mode == AckMode::OnConfirm && !self.drops_unroutable
-    }
-
     /// The link from the source, if that speaks AMQP 1.0.
     pub(crate) fn src_link(&self) -> Option<Link<'_>> {
         Some(Link {

@@ -93,11 +93,11 @@ pub enum Kind {
     DeadLettersStuck,
     /// A queue has not stored its parts of committed transactions.
     TransactionsWaiting,
-    /// A queue drops messages that it will keep after the finalize.
+    /// A queue keeps stuck messages that the previous release would drop.
     QueueWillKeep,
     /// A shovel or an upstream has a `verify_none` from an earlier upgrade, which no longer counts.
     UnverifiedLink,
-    /// The upgrade changes what a user may do, or what a policy matches.
+    /// The upgrade changes what a user may do.
     AccessChanges,
     /// A node refuses new clients.
     NodeRefusesClients,
@@ -113,8 +113,6 @@ pub enum Kind {
     ShovelDown,
     /// A shovel holds messages that its destination does not take.
     ShovelBlocked,
-    /// A shovel drops the messages that match no binding, and will keep them after the finalize.
-    ShovelDrops,
     /// Clients are refused again and again.
     ClientsRefused,
     /// Clients wait for a node without progress.

@@ -73,14 +73,14 @@ pub struct Facts {
     /// By queue id: the number of committed transactions whose messages the queue has not stored
     /// yet, and the seconds for which the oldest has waited.
     pub waiting_transactions: BTreeMap<u64, (u64, u64)>,
-    /// The users and policies whose effect changes, until the upgrade is finalized.
+    /// The users whose access changes, until the upgrade is finalized.
     pub access_changes: Vec<AccessChange>,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
     pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
     /// The queues of the MQTT sessions whose clients are away.
     pub absent_session_queues: BTreeSet<u64>,
-    /// By queue id: the messages that a queue drops until the upgrade is finalized.
-    pub will_keep: BTreeMap<u64, Dropped>,
+    /// The queues whose stuck letters release 0.7.0 drops, until the upgrade is finalized.
+    pub will_keep: BTreeSet<u64>,
     /// The keys that failing messages block, by queue id.
     pub failing_keys: BTreeMap<u64, FailingKey>,
     /// By queue id: the keys in a full index, and the messages that it lacks.
@@ -103,8 +103,6 @@ pub struct Facts {
     pub failed_shovels: Vec<(String, String, String)>,
     /// The virtual host, name, reason and waiting messages of each shovel that is blocked.
     pub blocked_shovels: Vec<(String, String, String, u64)>,
-    /// The virtual host, name and dropped messages of each shovel that the finalize makes keep them.
-    pub dropping_shovels: Vec<(String, String, u64)>,
     /// The nodes that run, and do not answer before they have finished starting.
     pub starting_nodes: Vec<String>,
     /// Where the node that gathered the facts runs.
@@ -439,21 +437,6 @@ pub struct Unroutable {
     pub returned: u64,
     /// The dropped and the returned messages of each exchange, as far as the exchange is known.
     pub exchanges: BTreeMap<String, [u64; 2]>,
-}
-
-/// Messages that cannot move on.
-#[derive(Debug, Clone, Copy)]
-pub enum Dropped {
-    /// Dead letters that are unroutable or refused.
-    DeadLetters,
-    /// All dead letters, because the policy with their exchange has a key that the queue lacks.
-    WithoutPolicy,
-    /// Messages over the default delivery limit, in a queue without a dead-letter exchange.
-    Exhausted,
-    /// Mandatory delayed messages that are unroutable when they are due.
-    DueMessages,
-    /// Stuck dead letters, when they exceed the length limit or space runs short.
-    StuckLetters,
 }
 
 /// The key of a queue that a failing message has blocked for the longest time.

@@ -85,10 +85,7 @@ fn group(rest: &[Finding]) -> Option<Finding> {
     let worst = rest.first()?;
     let subjects = rest.iter().map(|finding| finding.subject.clone());
     // These need no fix that would bring the next ones into view.
-    let is_announcement = matches!(
-        worst.kind,
-        Kind::QueueWillKeep | Kind::ShovelDrops | Kind::AccessChanges
-    );
+    let is_announcement = matches!(worst.kind, Kind::QueueWillKeep | Kind::AccessChanges);
     let (subjects, advice) = if is_announcement {
         (
             Vec::from_iter(subjects).join(", "),

@@ -2,7 +2,6 @@
 
 use std::fmt::Write;
 
-use leveret_bytes::DataFeature;
 use leveret_config::{Limit, LogLevel};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_ctl::thresholds::{self, Threshold};
@@ -351,13 +350,8 @@ fn inter_node_tls(node: &Node) -> (bool, &'static str) {
         (true, "enabled, with optional certificates")
     } else if !cluster.encrypts {
         (false, "disabled")
-    } else if DataFeature::EncryptedPeers.is_in(node.store().data_version()) {
-        (true, "enabled, with generated keys")
     } else {
-        (
-            false,
-            "not required until the upgrade is finalized; only release 0.6.0 talks plain",
-        )
+        (true, "enabled, with generated keys")
     }
 }
 

@@ -146,7 +146,6 @@ names! {
     MessageTtl = "message-ttl or max-age",
     NonDurable = "a dead letter of a non-durable queue",
     NotMandatory = "an unroutable publish that is not mandatory",
-    OldVersion = "the rules before the finalize",
     Purge = "a purge or a delete of chosen messages",
     Reject = "a reject",
     StuckOverLimit = "a length limit on overflowed stuck letters",

@@ -12,28 +12,14 @@ use crate::workload::rules::{Rules, Strategy};
 use crate::workload::topology::{Kind, QueueId, Stage};
 
 impl Checker<'_> {
-    /// The reason why `queue` may drop a dead letter that cannot move on, under these rules and in
-    /// this period. With `None`, it must keep the letter.
-    pub(super) fn cause_to_drop(
-        &self,
-        queue: QueueId,
-        rules: &Rules,
-        from_ms: u64,
-        until_ms: u64,
-    ) -> Option<Cause> {
-        let is_kept_by_old_version = rules.has_dead_letters && rules.prefers_backpressure();
+    /// The reason why `queue` may drop a dead letter that cannot move on, under these rules. With
+    /// `None`, it must keep the letter.
+    pub(super) fn cause_to_drop(&self, queue: QueueId, rules: &Rules) -> Option<Cause> {
         match rules.strategy {
             Some(Strategy::AtMostOnce) => Some(Cause::AtMostOnce),
             None if self.topology.queues[queue].kind == Kind::NonDurable => Some(Cause::NonDurable),
-            _ if is_kept_by_old_version => None,
-            _ => self.old_version(from_ms, until_ms),
+            _ => None,
         }
-    }
-
-    /// [`Cause::OldVersion`], if a node may have run below version 10 in this period.
-    pub(super) fn old_version(&self, from_ms: u64, until_ms: u64) -> Option<Cause> {
-        let since_ms = self.faults.keeps_messages_since_ms;
-        (self.faults.may_predate(since_ms, from_ms, until_ms)).then_some(Cause::OldVersion)
     }
 
     /// The cause for which a queue has given a message up, and has not handed it on.
@@ -65,7 +51,7 @@ impl Checker<'_> {
             return None;
         }
         let mut rules = rules.iter();
-        rules.find_map(|rules| self.cause_to_drop(queue, rules, since_ms, removal.at_ms))
+        rules.find_map(|rules| self.cause_to_drop(queue, rules))
     }
 
     /// The discards of the copy that leaves in `removal`. Each leader may make its own.

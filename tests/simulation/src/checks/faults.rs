@@ -1,6 +1,6 @@
 //! The outcomes that a run's faults permit. A check applies wherever no fault voids its guarantee.
 
-use leveret_bytes::{ClusterFeature, DataFeature};
+use leveret_bytes::ClusterFeature;
 
 use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 
@@ -24,12 +24,9 @@ pub(crate) struct Faults {
     pub(super) standalone_until_ms: u64,
     /// When a node first ran as a member. Faults can put that long after the operator's attempt.
     pub(super) member_since_ms: u64,
-    /// When the last node raised its data version to 10 or more. `None` if the run began with it.
-    pub(super) keeps_messages_since_ms: Option<u64>,
-    /// Likewise for version 11, from which a deleted queue forwards its dead letters.
+    /// When the last node raised its data version to 11, from which a deleted queue forwards its
+    /// dead letters. `None` if the run began with it.
     pub(super) forwards_at_delete_since_ms: Option<u64>,
-    /// Lost deliveries have kept their prefetch slots from the start.
-    pub(super) counts_lost_deliveries: bool,
     /// The times at which a shovel or link moved to another node.
     pub(super) mover_moves_ms: Vec<u64>,
 }
@@ -44,10 +41,8 @@ impl Faults {
             may_have_wrong_time: world.may_have_wrong_time(),
             is_standalone: world.plan().standalone,
             standalone_until_ms: world.standalone_until_ms(),
-            keeps_messages_since_ms: since_ms(ClusterFeature::KeptMessages),
             forwards_at_delete_since_ms: since_ms(ClusterFeature::ForwardingDeletes),
             member_since_ms: crate::logs::first_member_ms(),
-            counts_lost_deliveries: (world.plan()).starts_with(DataFeature::LostDeliveries.since()),
             mover_moves_ms: crate::logs::mover_moves_ms(),
         }
     }

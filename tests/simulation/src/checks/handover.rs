@@ -62,7 +62,6 @@ impl Checker<'_> {
             None => self.publishes(id, stage),
             Some(Outlet::DeadLetters) => self.dead_letters(id, queue - 1),
             Some(Outlet::Worker) => self.forwards(id, queue - 1),
-            // Below version 10, a shovel takes an alternate exchange for a route.
             Some(Outlet::Shovel { .. }) if inlet == Inlet::Alternate => {
                 self.routed_from(id, Stage::Queue(queue - 1))
             }
@@ -122,7 +121,7 @@ impl Checker<'_> {
             let ends_if_unroutable = match source {
                 // A link only serves the bindings that its exchange has.
                 Stage::Link(_) => Some(Cause::Unsubscribed),
-                Stage::Queue(_) => self.old_version(from_ms, until_ms),
+                Stage::Queue(_) => None,
                 Stage::Inlet(_) => self.cause_to_drop_due(id, copy),
             };
             Some(Handover {
@@ -142,9 +141,7 @@ impl Checker<'_> {
     /// A delay queue keeps an unroutable message if its source would have.
     fn cause_to_drop_due(&self, id: MessageId, copy: &MessageCopy) -> Option<Cause> {
         let before = self.handovers(id, copy.stage);
-        let published_ms = self.history.messages[id].published_ms();
-        (before.iter().find_map(|source| source.ends_if_unroutable))
-            .or_else(|| self.old_version(published_ms, copy.admitted_ms))
+        before.iter().find_map(|source| source.ends_if_unroutable)
     }
 
     fn dead_letters(&self, id: MessageId, source: QueueId) -> Vec<Handover> {
@@ -152,8 +149,7 @@ impl Checker<'_> {
         let handover = |copy: &MessageCopy| {
             let (from_ms, until_ms) = (copy.discard?.0, self.gone_ms(copy));
             let mut rules = self.rules(source, from_ms, until_ms).into_iter();
-            let cause =
-                rules.find_map(|rules| self.cause_to_drop(source, &rules, from_ms, until_ms));
+            let cause = rules.find_map(|rules| self.cause_to_drop(source, &rules));
             let mut handover = Handover {
                 from_ms,
                 until_ms,

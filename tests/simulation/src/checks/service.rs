@@ -106,21 +106,14 @@ impl Checker<'_> {
             };
             let is_spared =
                 (self.faults).spares(connection.node, connection.opened_ms, delivery.at_ms);
-            let counts_lost = self.faults.counts_lost_deliveries;
-            if !is_spared && !counts_lost {
-                continue;
-            }
-            // A message that has timed out takes no prefetch slot. Before the finalize, neither does
-            // one that its queue has lost.
+            // A message that has timed out takes no prefetch slot.
             let is_held_and_lost = |it: &&Delivery| {
                 it.connection == delivery.connection
                     && it.at_ms < delivery.at_ms
                     && it
                         .settlement
                         .is_none_or(|settled| settled.at_ms >= delivery.at_ms)
-                    && (!counts_lost
-                        && self.may_have_lost(&self.history.messages[it.message], it.queue)
-                        || self.may_have_timed_out(it, delivery.at_ms))
+                    && self.may_have_timed_out(it, delivery.at_ms)
             };
             let lost = self.history.deliveries.iter().filter(is_held_and_lost);
             let excess = delivery.unsettled.checked_sub(subscription.prefetch);

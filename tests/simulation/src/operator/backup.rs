@@ -1,7 +1,6 @@
 //! The procedures of `docs/operate/backup.md`, with the real `leveret backup` and `leveret
 //! restore`.
 
-use leveret_bytes::ClusterFeature;
 use leveret_ctl::remote::Remote;
 use tempfile::tempdir;
 use tokio::sync::{mpsc, oneshot};
@@ -129,8 +128,7 @@ impl Procedure {
             }
         })
         .await;
-        let merges =
-            ClusterFeature::MergedRestores.is_in(self.world.plan().version) && self.one_in(2);
+        let merges = self.one_in(2);
         if merges {
             self.insist("declare before a restore", async || {
                 // An earlier attempt may have created the virtual host.

@@ -105,7 +105,7 @@ impl Operator {
         // The last machine is the target of the final restore.
         plan.spares += usize::from(operations.contains(&Backup));
         if operations.contains(&Finalize) {
-            plan.version = random.choose([version::OLDEST_SERVED, version::NEWEST - 1]);
+            plan.version = version::OLDEST_SERVED;
             version::set_initial(plan.version);
         }
         let migrates = random.one_in(6);

@@ -5,7 +5,6 @@
 use std::cell::RefCell;
 
 use leveret_amqp_codec::method::{BasicGet, QueueDeclare};
-use leveret_bytes::ClusterFeature;
 use leveret_client::amqp::Content;
 
 use super::connection::{Connection, Result};
@@ -47,10 +46,6 @@ fn get(name: &str) -> BasicGet {
 }
 
 pub(super) async fn run(cx: Context) {
-    // Until the finalize, the declare succeeds and the queue stays non-durable.
-    if !ClusterFeature::DurableRedeclares.is_in(cx.world.plan().version) {
-        return;
-    }
     for number in 0..QUEUES_MAX {
         cx.world.sleep(cx.between(1, cx.longest_pause_ms())).await;
         if !cx.world.has_faults_ended() {

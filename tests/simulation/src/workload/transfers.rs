@@ -11,7 +11,6 @@ use leveret_amqp_codec::method::{
     BasicAck, BasicConsume, BasicGet, BasicQos, BasicReject, QueueDeclare, TxCommit, TxSelect,
 };
 use leveret_amqp_codec::{BasicProperties, ReplyCode};
-use leveret_bytes::ClusterFeature;
 use leveret_client::amqp::{Closed, Content, Event, Incoming};
 use serde::{Deserialize, Serialize};
 
@@ -129,12 +128,10 @@ impl Transfers {
         Ok(connection)
     }
 
-    /// Stores the first jobs, before any fault. A cluster needs the version that makes this promise.
+    /// Stores the first jobs, before any fault.
     pub(super) async fn prepare(&self, cx: &Context) -> Result<()> {
         let plan = cx.world.plan();
-        if !ClusterFeature::AtomicTransactions.is_in(plan.version)
-            || !cx.uses(Feature::Transfers, 1)
-        {
+        if !cx.uses(Feature::Transfers, 1) {
             return Ok(());
         }
         let allows_transient = plan.get("leveret.compatibility") != Some("rabbitmq-4.3");

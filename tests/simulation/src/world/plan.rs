@@ -113,11 +113,6 @@ impl Plan {
         format!("leveret@{host}{node}")
     }
 
-    /// Whether the cluster has this version from the start.
-    pub(crate) fn starts_with(&self, version: Version) -> bool {
-        self.version >= version
-    }
-
     pub(crate) fn default_replicas(&self) -> Option<usize> {
         self.get("cluster.default_replicas")?.parse().ok()
     }

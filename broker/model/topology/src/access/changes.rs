@@ -1,6 +1,6 @@
 //! Finds the users and policies that get less, or something else, than before an upgrade.
 //!
-//! `config check` and `doctor` name them during an upgrade.
+//! `config check` names the changes of release 0.7.0, and `doctor` those of version 11.
 
 use super::detours::{SHARED_EXCHANGES, TRACE_EXCHANGE};
 use super::{Actor, Permission};
@@ -113,7 +113,7 @@ fn changed_policies(vhost: &VHost) -> impl Iterator<Item = (&Name, String)> {
     changed.map(|policy| {
         let source = policy.pattern.source();
         let effect = format!(
-            "Once it is set again after the finalize, its pattern '{source}' is read as in \
+            "Once it is set again after the upgrade, its pattern '{source}' is read as in \
              RabbitMQ, and may match other names."
         );
         (&policy.name, effect)

@@ -1,7 +1,5 @@
 //! A queue's effective settings, merged from its arguments and policies.
 
-use leveret_bytes::ClusterFeature;
-
 use super::{Key, Name, QueueInfo};
 
 /// The handling of a publish when the queue is at its limit (`x-overflow`).
@@ -131,23 +129,17 @@ impl EffectiveQueueSettings {
 }
 
 impl QueueInfo {
-    /// Whether, at cluster version `version`, dead letters stay until every target has accepted them.
-    pub fn keeps_dead_letters(&self, version: u16) -> bool {
-        let settings = &self.settings;
-        if !ClusterFeature::KeptMessages.is_in(version) {
-            return settings.dead_letter_exchange.is_some() && settings.prefers_backpressure();
-        }
-        match settings.dead_letter_strategy {
+    /// Whether dead letters stay until every target has accepted them.
+    pub fn keeps_dead_letters(&self) -> bool {
+        match self.settings.dead_letter_strategy {
             Some(strategy) => strategy == DeadLetterStrategy::AtLeastOnce,
             None => self.durable && !self.is_exclusive(),
         }
     }
 
-    /// Whether, at cluster version `version`, a message over the delivery limit stays even without a
-    /// dead-letter exchange.
-    pub fn keeps_exhausted(&self, version: u16) -> bool {
+    /// Whether a message over the delivery limit stays even without a dead-letter exchange.
+    pub fn keeps_exhausted(&self) -> bool {
         self.settings.has_default_delivery_limit
             && self.settings.dead_letter_strategy != Some(DeadLetterStrategy::AtMostOnce)
-            && ClusterFeature::KeptMessages.is_in(version)
     }
 }

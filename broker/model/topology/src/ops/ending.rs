@@ -67,7 +67,7 @@ impl QueueInfo {
         let (s, mut arguments) = (&self.settings, Arguments::new());
         arguments.insert(ARGUMENT, self.name.as_str());
         arguments.insert(setting::OVERFLOW.argument, s.overflow.as_str());
-        let strategy = if self.keeps_dead_letters(version) {
+        let strategy = if ClusterFeature::KeptMessages.is_in(version) && self.keeps_dead_letters() {
             DeadLetterStrategy::AtLeastOnce
         } else {
             (s.dead_letter_strategy).unwrap_or(DeadLetterStrategy::AtMostOnce)
@@ -224,8 +224,7 @@ impl VHost {
                 });
                 let has_same_effect = thawed.settings == after.settings
                     || row.key == setting::DEAD_LETTER_STRATEGY.key
-                        && thawed.keeps_dead_letters(self.version)
-                            == after.keeps_dead_letters(self.version);
+                        && thawed.keeps_dead_letters() == after.keeps_dead_letters();
                 if has_same_effect {
                     after = thawed;
                 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::merge::{Effective, PartialKey};
 use super::{ApplyTo, Policy, parse_max_age};
 use crate::command::SetPolicy;
-use crate::model::{Arguments, DeadLetterStrategy, Marks, Overflow, QueueInfo, QueueType};
+use crate::model::{Arguments, DeadLetterStrategy, Marks, Overflow, QueueType};
 use crate::setting::{
     DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY, DEAD_LETTER_STRATEGY, DELIVERY_LIMIT, EXPIRES,
     FEDERATION_UPSTREAM, FEDERATION_UPSTREAM_PATTERN, FEDERATION_UPSTREAM_SET, MAX_AGE, MAX_LENGTH,
@@ -126,19 +126,6 @@ impl Declared<'_> {
 }
 
 impl VHost {
-    /// Whether a queue without a dead-letter exchange gets one from a partial policy, once such
-    /// policies apply.
-    pub fn has_partial_target(&self, queue: &QueueInfo) -> bool {
-        let class = queue.declared().class();
-        let mut policies = self.policies.candidates(queue.policy_name());
-        queue.kind != QueueType::Stream
-            && policies.any(|policy| {
-                policy.definition.contains_key(DEAD_LETTER_EXCHANGE.key)
-                    && policy.has_unfit_key(class)
-                    && policy.covers_queue(queue.policy_name(), queue.kind)
-            })
-    }
-
     /// Adds the keys of the partial policies to the policies that apply to `queue` in full.
     pub(crate) fn with_partial<'a>(
         &'a self,

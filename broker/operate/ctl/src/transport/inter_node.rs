@@ -2,8 +2,8 @@
 //!
 //! This lets the tools run in a sidecar container, or before a local node has started. Each command
 //! opens its own connection, like a bootstrap request, with the frame kind `COMMAND`. It is
-//! encrypted unless the node runs release 0.6.0. If the nodes require certificates, operators use
-//! `--uri`.
+//! encrypted unless the node runs a release before 0.7.0. If the nodes require certificates,
+//! operators use `--uri`.
 
 use std::time::{Duration, Instant};
 

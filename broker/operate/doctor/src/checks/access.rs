@@ -1,4 +1,4 @@
-//! Findings about the users and policies whose effect an upgrade changes.
+//! Findings about the users whose access an upgrade changes.
 
 use crate::diagnosis::Severity::Notice;
 use crate::diagnosis::{Finding, Kind};
@@ -18,11 +18,6 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
             quoted(&change.name),
             quoted(&change.vhost)
         );
-        let listing = if change.kind == "policy" {
-            "list_policies"
-        } else {
-            "list_permissions"
-        };
         let predicate = "is affected by the access rules of this release";
         let mut finding = Finding::new(Kind::AccessChanges, Notice, subject, predicate)
             .because(change.effect.replace(|sign| !is_printable(sign), "?"))
@@ -30,7 +25,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
                 "Check that the clients concerned still work. If they do not, change the patterns \
                  or the user's tags. This finding ends when you finalize the upgrade. This command \
                  lists the patterns.",
-                ctl(listing, Some(("vhost", &change.vhost)), &[]),
+                ctl("list_permissions", Some(("vhost", &change.vhost)), &[]),
             );
         finding.vhost = Some(change.vhost.to_string());
         findings.push(finding);

@@ -3,7 +3,7 @@
 use super::queues::{about, name, within};
 use crate::diagnosis::Severity::{Notice, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Dropped, Facts, Queue};
+use crate::facts::{Facts, Queue};
 use crate::shell::{ctl, leveret};
 use crate::text::{bytes, counted};
 
@@ -12,8 +12,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         if let Some((count, cause)) = facts.stuck_dead_letters.get(&queue.id) {
             findings.push(stuck(queue, *count, cause));
         }
-        if let Some(dropped) = facts.will_keep.get(&queue.id) {
-            findings.push(will_keep(queue, *dropped));
+        if facts.will_keep.contains(&queue.id) {
+            findings.push(will_keep(queue));
         }
     }
 }
@@ -81,49 +81,17 @@ pub(super) fn with_space_holders(finding: Finding, facts: &Facts, vhost: Option<
     finding
 }
 
-fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
-    let (what, to_drop) = match dropped {
-        Dropped::DeadLetters => (
-            "dead letters that are unroutable or refused",
-            "give it `dead-letter-strategy: at-most-once` once the upgrade is finalized. Before \
-             that, the key can disable a classic queue's whole policy",
-        ),
-        Dropped::WithoutPolicy => (
-            "its dead letters, because their policy has a key that does not fit the queue",
-            "remove the dead-letter exchange from that policy",
-        ),
-        Dropped::Exhausted => (
-            "messages over the default delivery limit",
-            "give it a `delivery-limit`",
-        ),
-        Dropped::StuckLetters => (
-            "stuck dead letters that exceed its length limit, and those that have expired or \
-             overflowed when space runs short",
-            "give it `dead-letter-strategy: at-most-once`",
-        ),
-        Dropped::DueMessages => (
-            "mandatory messages that are unroutable when they are due",
-            "publish them without `mandatory`",
-        ),
-    };
-    let (predicate, subject) = match dropped {
-        // Each node stops dropping them as soon as it runs this release.
-        Dropped::StuckLetters => (
-            "no longer drops stuck messages after this upgrade",
-            "Under release 0.7.0 it",
-        ),
-        _ => (
-            "can drop messages today, and will keep them once the upgrade is finalized",
-            "It",
-        ),
-    };
+fn will_keep(queue: &Queue) -> Finding {
+    // Each node stops dropping them as soon as it runs this release.
+    let predicate = "no longer drops stuck messages after this upgrade";
+    let evidence = "Under release 0.7.0 it drops stuck dead letters that exceed its length limit, \
+                    and those that have expired or overflowed when space runs short.";
     let columns = ["name", "arguments", "effective_policy_definition"];
     about(queue, Kind::QueueWillKeep, Notice, predicate)
-        .because(format!("{subject} drops {what}."))
+        .because(evidence.to_owned())
         .fix(
-            format!(
-                "Kept messages use disk space until they move on. If you rely on the drop, {to_drop}."
-            ),
+            "Kept messages use disk space until they move on. If you rely on the drop, give it \
+             `dead-letter-strategy: at-most-once`.",
             within(queue, "list_queues", &columns),
         )
 }

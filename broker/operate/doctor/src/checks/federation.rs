@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::diagnosis::Severity::{Notice, Warning};
+use crate::diagnosis::Severity::Warning;
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{Connection, Facts, FailedLink, Scope};
 use crate::shell::ctl;
@@ -77,22 +77,6 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
             ctl("shovel_status", None, &[]),
         );
         add(vhost, finding.weighing(*waiting));
-    }
-    for (vhost, name, dropped) in &facts.dropping_shovels {
-        let severity = if *dropped > 0 { Warning } else { Notice };
-        let predicate = "drops messages that match no binding, and will keep them once the \
-                         upgrade is finalized";
-        let count = counted(*dropped, "message");
-        let finding = Finding::new(Kind::ShovelDrops, severity, subject(vhost, name), predicate)
-            .because(format!(
-                "It has dropped {count} since it started on its node."
-            ))
-            .fix(
-                "If its destination's bindings are meant as a filter, set its dest-unroutable to \
-                 drop right after you finalize. Otherwise those messages collect at its source.",
-                ctl("list_parameters", Some(("vhost", vhost)), &[]),
-            );
-        add(vhost, finding.weighing(*dropped));
     }
 }
 

@@ -54,19 +54,6 @@ fn at_most_once_drops_no_letter_that_its_target_would_take() {
 }
 
 #[test]
-fn default_dead_letter_is_dropped_only_until_the_finalize() {
-    let mut run = dropped_letter(false);
-    run.faults.keeps_messages_since_ms = Some(100);
-    run.fails(UNASKED);
-    run.faults.keeps_messages_since_ms = Some(2000);
-    run.passes();
-    run.arguments().strategy = Some(Strategy::AtLeastOnce);
-    run.passes();
-    run.arguments().overflow = Some(Overflow::Reject);
-    run.fails(UNASKED);
-}
-
-#[test]
 fn kept_letter_outlasts_its_dead_letter_exchange() {
     let mut run = Run::filled(&[DEAD_LETTERS], 1, ttl(0));
     run.topology.queues[0].policies = vec![with_dead_letters(ttl(0)), ttl(0)];

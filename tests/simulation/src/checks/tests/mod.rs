@@ -67,10 +67,8 @@ impl Run {
                 may_have_wrong_time: false,
                 is_standalone: false,
                 standalone_until_ms: 0,
-                keeps_messages_since_ms: None,
                 forwards_at_delete_since_ms: None,
                 member_since_ms: 0,
-                counts_lost_deliveries: true,
                 mover_moves_ms: Vec::new(),
             },
         }
@@ -364,16 +362,12 @@ fn consumer_settings_are_honoured() {
 }
 
 #[test]
-fn lost_message_frees_one_prefetch_slot_only_before_the_finalize() {
+fn lost_message_keeps_its_prefetch_slot() {
     let mut run = Run::new(&[], 2);
     run.faults.may_have_lost = Box::new(|_, _| true);
     run.deliver(0, 1, None);
     run.ack(1).unsettled = 5;
     run.ack(0);
-    run.fails("prefetch");
-    run.faults.counts_lost_deliveries = false;
-    run.passes();
-    run.history.deliveries[1].unsettled = 6;
     run.fails("prefetch");
 }
 

@@ -441,28 +441,6 @@ fn purge_needs_a_request_in_flight() {
     run.passes();
 }
 
-/// Simulation seed 1025566.
-#[test]
-fn retry_of_a_mover_can_be_unroutable_after_its_refused_copy_was_dead_lettered() {
-    let outlets = [Outlet::Shovel { from_first: true }, DEAD_LETTERS];
-    for is_refused in [true, false] {
-        let mut run = Run::filled(&outlets, 1, Rules::default());
-        run.topology.queues[1].inlet = Inlet::Alternate;
-        run.faults.keeps_messages_since_ms = Some(u64::MAX);
-        run.event(100, 0, Event::Delivered(1));
-        if is_refused {
-            run.event(200, 1, Event::PassedOn(1, &stored(0)));
-        } else {
-            run.event(200, 1, Event::Admitted(1, &stored(0)));
-        }
-        run.event(200, 1, Event::Enqueued(1..2));
-        (run.history.absences).push(period(Stage::Queue(1), 900, 1100));
-        run.leave(1000, 0, Reason::Moved);
-        let is_dropped = run.checker().ends_unroutable(0, Stage::Queue(1));
-        assert_eq!(is_dropped.is_some(), is_refused);
-    }
-}
-
 #[test]
 fn queue_that_expires_still_owes_its_dead_letters() {
     let rules = Rules {

@@ -117,7 +117,7 @@ impl Contact {
         }
     }
 
-    /// Refuses an outdated target. One of 0.6.0 announces its data version only once it has
+    /// Refuses an outdated target. One of 0.7.0 announces its data version only once it has
     /// started, so the refusal is not final.
     fn check_release(&self, name: &NodeName) -> Result<(), Failure> {
         let versions = self.peers.versions_of(name);

@@ -1,18 +1,18 @@
 //! Brings the data of an earlier release to [`OLDEST_SERVED`] before the node serves.
 //!
 //! No stored record is rewritten, because every reader stays. A migration raises the versions, and
-//! first *marks* the stored links whose meaning the new version would change. The version that
-//! decides on the marks rises only after they are durable, so the next start finishes what a crash
-//! has interrupted:
+//! first *marks* the metadata whose meaning the new version would change: links that need a review,
+//! and configured definitions that are imported already. The version that decides on the marks
+//! rises only after they are durable, so the next start finishes what a crash has interrupted:
 //!
 //! | | standalone node | cluster member |
 //! |---|---|---|
 //! | 1 | [`check_space`] | [`check_peers`], [`check_space`] |
-//! | 2 | marks the links | raises the data version |
-//! | 3 | raises the data version | with a majority: marks the links |
-//! | 4 | | commits the cluster version |
+//! | 2 | writes the marks | raises the data version |
+//! | 3 | raises the data version | with a majority: commits the marks |
+//! | 4 | journals the version, as at every start | commits the cluster version |
 //!
-//! The version of release 0.6.0 is the target, so that the finalize to a later one stays the
+//! The version of release 0.7.0 is the target, so that the finalize to a later one stays the
 //! operator's decision.
 
 #[cfg(test)]
@@ -36,6 +36,7 @@ use super::member::{COMMIT_TIMEOUT, RETRY_DELAY};
 use crate::base::cluster_config::{SetupError, listed_nodes, peers_config};
 use crate::metadata::link_tls;
 use crate::replicas::groups::{Groups, await_outcome};
+use crate::tools::definitions::record::Record;
 use crate::{StartError, Upgrade, UpgradeError, default_name};
 
 /// The field that keeps an upstream's links from running. It is part of the value, so backups and
@@ -47,7 +48,7 @@ const UPSTREAM: &str = "federation-upstream";
 /// need no migration. Call before the store is opened. Changes nothing. Cancel safe.
 ///
 /// # Errors
-/// A node is older than 0.6.0 or is not finalized, or the cluster settings are invalid.
+/// A node is older than 0.7.0 or is not finalized, or the cluster settings are invalid.
 pub async fn check_peers(config: &Config, join_targets: &[NodeAddress]) -> Result<(), String> {
     let data_dir = &config.node.data_dir;
     let dir = data_dir.join("cluster");
@@ -157,6 +158,13 @@ fn log_finished() {
 }
 
 impl Upgrade {
+    /// The mark for the configured definitions, if metadata at `version` lack it.
+    fn definitions_mark(&self, version: Version) -> Option<Command> {
+        let is_needed = self.base.config.definitions.path.is_some()
+            && !ClusterFeature::ImportedDefinitions.is_in(version);
+        Record::mark(&self.base.topology()).filter(|_| is_needed)
+    }
+
     /// Migrates a store at `version` that has just been opened. Nothing may write to it before. A
     /// cluster member continues with [`Self::migrate_metadata`]. Blocks.
     pub(crate) fn migrate_store(&self, version: Version) -> Result<(), UpgradeError> {
@@ -169,8 +177,9 @@ impl Upgrade {
             return self.raise_data_version(OLDEST_SERVED);
         }
         let links = marked_links(&self.base.topology(), version);
-        for link in links {
-            self.metadata.submit_local(&Command::SetParameter(link))?;
+        let links = links.into_iter().map(Command::SetParameter);
+        for mark in links.chain(self.definitions_mark(version)) {
+            self.metadata.submit_local(&mark)?;
         }
         let journal = self.base.store.journal();
         journal.wait_durable(journal.end())?;
@@ -184,7 +193,7 @@ impl Upgrade {
     /// `is_migrating` is false in a new cluster, whose metadata also begin at version 1.
     pub(crate) async fn migrate_metadata(&self, groups: &Groups, is_migrating: bool) {
         while self.base.cluster_version() < OLDEST_SERVED {
-            if let Err(error) = self.commit_marks_and_version(groups).await {
+            if let Err(error) = self.commit_marks_and_version(groups, is_migrating).await {
                 tracing::warn!(
                     %error,
                     "cannot commit the cluster version; this node serves no clients, and retries. \
@@ -199,13 +208,24 @@ impl Upgrade {
     }
 
     /// Stops early if the caller has to read the metadata again.
-    async fn commit_marks_and_version(&self, groups: &Groups) -> Result<(), Refusal> {
+    async fn commit_marks_and_version(
+        &self,
+        groups: &Groups,
+        is_migrating: bool,
+    ) -> Result<(), Refusal> {
         let version = self.base.cluster_version();
+        if is_migrating && let Some(mark) = self.definitions_mark(version) {
+            let committed = commit_mark(groups.proposals(), mark).await;
+            // A refusal is no failure if another member has been first.
+            if self.definitions_mark(version).is_some() {
+                return committed.map(drop);
+            }
+        }
         let links = marked_links(&self.base.topology(), version);
         for link in links {
             // Once another member has finished, its clients may change the links.
             let is_finished = self.base.cluster_version() >= OLDEST_SERVED;
-            if is_finished || !commit_mark(groups.proposals(), link).await? {
+            if is_finished || !commit_mark(groups.proposals(), Command::SetParameter(link)).await? {
                 return Ok(());
             }
         }
@@ -217,10 +237,9 @@ impl Upgrade {
     }
 }
 
-/// Stores a marked link. Returns `false` if a change of the leader has dropped the command. It is
-/// not resent, because the cluster may have served meanwhile, and a client may have set the link.
-async fn commit_mark(proposals: &Proposals, link: SetParameter) -> Result<bool, Refusal> {
-    let mark = Command::SetParameter(link);
+/// Returns `false` if a change of the leader has dropped the mark. It is not resent, because the
+/// cluster may have served meanwhile, and a client may have set the marked link.
+async fn commit_mark(proposals: &Proposals, mark: Command) -> Result<bool, Refusal> {
     let propose = |on_done| proposals.propose_once(&mark, on_done);
     Ok(await_outcome(propose, COMMIT_TIMEOUT).await?.changed)
 }

@@ -219,11 +219,11 @@ mod tests {
 
     #[test]
     fn finalize_is_due_only_while_all_nodes_run_the_new_build() {
-        let with = |other| report(9, vec![node("a", true, (9, NEWEST)), other]);
-        assert!(with(node("b", true, (9, NEWEST))).finalize_due);
+        let with = |other| report(10, vec![node("a", true, (10, NEWEST)), other]);
+        assert!(with(node("b", true, (10, NEWEST))).finalize_due);
         for (other, status) in [
-            (node("b", true, (9, 9)), "yet: b has build 0.9.0"),
-            (node("b", false, (9, NEWEST)), "yet: b is not running"),
+            (node("b", true, (10, 10)), "yet: b has build 0.10.0"),
+            (node("b", false, (10, NEWEST)), "yet: b is not running"),
             (
                 node("b", false, (NEWEST, NEWEST)),
                 "no node can be rolled back",

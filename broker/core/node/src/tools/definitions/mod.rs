@@ -3,7 +3,7 @@
 mod batch;
 pub(crate) mod default_content;
 pub(crate) mod files;
-mod record;
+pub(crate) mod record;
 mod rotations;
 mod startup;
 

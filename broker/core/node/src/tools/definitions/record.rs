@@ -16,7 +16,7 @@ use serde_json::json;
 const TASK: &str = "definitions";
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(crate) struct Record {
     #[serde(skip)]
     revision: u64,
     /// The different sets of digests, each sorted and in base64. The last one was new most recently.
@@ -39,6 +39,23 @@ impl Record {
     /// Whether no start has recorded its definitions.
     pub(super) fn is_empty(&self) -> bool {
         self.sets.is_empty()
+    }
+
+    /// The command that marks the definitions as imported by a release that has kept no record. The
+    /// mark is a record without digests. `None` if there is a record or a mark.
+    pub(crate) fn mark(topology: &Topology) -> Option<Command> {
+        topology.task(TASK).is_none().then(|| {
+            Command::ChangeTask(ChangeTask {
+                name: TASK.to_owned(),
+                revision: 0,
+                value: Some(json!(Record::default())),
+            })
+        })
+    }
+
+    /// Whether no start has recorded its definitions since [`Record::mark`].
+    pub(super) fn is_mark(&self) -> bool {
+        self.revision > 0 && self.is_empty()
     }
 
     /// The digests that `node` does not import: its own and the latest ones, or all for a new node.
@@ -72,7 +89,7 @@ impl Record {
         }
         let latest = match by_node.insert(node, &own) {
             Some(before) if *before == own => return None,
-            None if self.is_empty() && digests.is_empty() => return None,
+            None if self.revision == 0 && digests.is_empty() => return None,
             None if self.sets.contains(&own) => self.sets.last()?,
             _ => &own,
         };

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_bytes::ClusterFeature;
 use leveret_topology::{Command, Destination, ImportPlan, ImportStep, Name, Topology};
 use rustc_hash::FxHashSet;
 
@@ -215,16 +214,16 @@ impl Definitions {
 
     /// Whether the definitions count as imported as a whole, whatever the record says.
     ///
-    /// Releases before 0.7.0 imported them at each start and left no record. If any of their objects
-    /// is in effect, such a release has imported them, and the differences are later changes.
+    /// Releases before 0.7.0 imported them at each start and left no record, so the migration leaves
+    /// a mark. If any of their objects is in effect then, such a release has imported them, and the
+    /// differences are later changes.
     fn were_imported(&self, path: &Path, plans: &[ImportPlan], hash: &str) -> bool {
-        let is_upgrading = !ClusterFeature::ImportedDefinitions.is_on(&self.base);
         let keeps_hash = self.base.config.definitions.skip_if_unchanged;
         let topology = self.base.topology();
-        let has_record = !Record::of(&topology).is_empty();
+        let record = Record::of(&topology);
         if let Some(imported) = topology
             .imported_hash()
-            .filter(|_| keeps_hash || !has_record)
+            .filter(|_| keeps_hash || record.is_empty())
         {
             // Unless a start stores the hash, another one is that of an operator's import.
             if imported == hash || keeps_hash {
@@ -237,7 +236,7 @@ impl Definitions {
             Command::PutUser(put) => topology.user(&put.name).is_some(),
             _ => step.is_in_effect(&topology),
         };
-        let were_imported = is_upgrading && !has_record && objects.any(exists);
+        let were_imported = record.is_mark() && objects.any(exists);
         if were_imported && !steps(plans).all(exists) {
             tracing::warn!(
                 path = %path.display(),

@@ -69,7 +69,7 @@ fn only_a_foreign_virtual_host_without_a_login_needs_a_review() {
 
 #[test]
 fn link_gets_only_the_marks_that_its_version_lacks() {
-    for (version, needs_review) in [(4, true), (5, false), (6, false)] {
+    for (version, needs_review) in [(4, true), (5, false), (9, false)] {
         let value = upstream(&start(&old_disk(version)).expect("no fault"));
         assert_eq!(value.get(NEEDS_REVIEW).is_some(), needs_review, "{version}");
         assert_eq!(value["uri"][1], TLS_URI, "{version}");
@@ -81,8 +81,6 @@ fn migration_leaves_the_finalize_to_the_operator() {
     let disk = old_disk(V1);
     let node = start(&disk).expect("no fault");
     assert_eq!(node.base().cluster_version(), OLDEST_SERVED);
-    let refusal = node.base().require_version(NEWEST, "a feature");
-    assert!(refusal.unwrap_err().text.contains("finalize_upgrade"));
     assert!(node.upgrade().version_report().finalize_due);
     assert_eq!(node.upgrade().finalize_upgrade().unwrap(), NEWEST);
     drop(node);
@@ -168,7 +166,7 @@ async fn mark_is_not_resent_to_a_new_leader() {
         value: json!({"uri": TLS_URI}),
     };
     proposals.set_leader(leader(2, 1));
-    let mut marking = std::pin::pin!(commit_mark(&proposals, link));
+    let mut marking = std::pin::pin!(commit_mark(&proposals, Command::SetParameter(link)));
     assert!(marking.as_mut().now_or_never().is_none());
     proposals.set_leader(leader(3, 2));
     assert_eq!(*receivers.0.lock(), [2]);
