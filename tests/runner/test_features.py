@@ -8,7 +8,7 @@ from harness.rust_source import product_code
 
 ROOT = Path(__file__).resolve().parents[2]
 TABLE = ROOT / "storage/bytes/src/features.rs"
-NUMBERED_VERSION = re.compile(r"(?<!Addr::)\bV[2-9]\b|(?:cluster|data)_version(?:\(\))?\s*[<>=!]=?\s*\d|require_version\(\d")
+NUMBERED_VERSION = re.compile(r"(?<!Addr::)\bV[2-9]\b|(?:cluster|data)_version(?:\(\))?\s*[<>=!]=?\s*\d")
 # These define the numbers, or have versions of a client protocol.
 OWN_VERSIONS = ("cluster/src/version/mod.rs", "broker/protocols/mqtt/")
 
@@ -19,7 +19,7 @@ def sources():
     return {str(file): product_code(ROOT / file) for file in files if not any(part.endswith("tests") for part in file.with_suffix("").parts)}
 
 
-@pytest.mark.parametrize("code", ["base.cluster_version() >= V6", "store.data_version() < 3", "report.cluster_version >= 7", "require_version(5, name)"])
+@pytest.mark.parametrize("code", ["base.cluster_version() >= V6", "store.data_version() < 3", "report.cluster_version >= 7"])
 def test_comparison_with_a_number_is_recognized(code):
     assert NUMBERED_VERSION.search(code)
 

@@ -1,6 +1,5 @@
 //! Validation of shovel parameters.
 
-use leveret_bytes::ClusterFeature;
 use leveret_node::Node;
 use leveret_topology::{Actor, Command, Refusal};
 
@@ -20,17 +19,5 @@ pub fn check(node: &Node, command: &Command, actor: Option<&Actor<'_>>) -> Resul
             _ => Ok(()),
         }
     };
-    leveret_client::link::check(command, &may_enter)?;
-    let Command::SetParameter(set) = command else {
-        return Ok(());
-    };
-    if set.component.as_str() != super::COMPONENT {
-        return Ok(());
-    }
-    if set.value.get("dest-unroutable").is_some() {
-        let since = ClusterFeature::KeptByShovels.since();
-        node.base()
-            .require_version(since, "a shovel with dest-unroutable")?;
-    }
-    Ok(())
+    leveret_client::link::check(command, &may_enter)
 }

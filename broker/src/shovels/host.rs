@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_node::Node;
 use leveret_shovel::shovel::Host;
 use leveret_topology::{Command, QueueId, QueueType, ShovelId};
@@ -61,10 +60,6 @@ impl Host for InProcess {
 
     fn dial(&self, trusted: bool) -> DuplexStream {
         leveret_transport::dial(&self.node, &self.amqp, None, trusted)
-    }
-
-    fn keeps_unroutable(&self) -> bool {
-        ClusterFeature::KeptByShovels.is_on(self.node.base())
     }
 
     fn cluster_name(&self) -> String {

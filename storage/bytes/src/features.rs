@@ -114,14 +114,6 @@ features! {
         LongSelectors = 9,
         /// A durable queue keeps a message that cannot move on as stuck, unless it asks to drop it.
         KeptMessages = 10,
-        /// A transaction commits in one group, which forwards its other parts.
-        AtomicTransactions = 10,
-        /// The task of a job on messages has its last batch as one string.
-        BatchAsText = 10,
-        /// A shovel that waits for confirms keeps a message that reaches no queue.
-        KeptByShovels = 10,
-        /// A restored stream continues far above its last offset, also if it has messages.
-        RestoredOffsets = 10,
         /// A policy applies to a queue although it has keys that the queue's type does not support.
         PartialPolicies = 10,
         /// A stored session without an expiry stays while it has messages.
@@ -133,22 +125,14 @@ features! {
         RefusedReferences = 10,
         /// An auto-delete delayed exchange stays until its messages are due.
         AwaitedDelays = 10,
-        /// A user may have an old password beside its current one.
-        OldPasswords = 10,
         /// A non-durable queue or exchange may become durable.
         DurableRedeclares = 10,
-        /// Leaders tell a batch's refusable publishes from the others, so connections may share one.
-        SharedBatches = 10,
-        /// A restore may add messages to the queues that clients have declared.
-        MergedRestores = 10,
         /// A new queue avoids the groups whose majority is on drained nodes.
         UndrainedPlacement = 10,
         /// The metadata leader chooses the targets of all moving queues before any of them moves.
         DirectedMoves = 10,
         /// One command creates a virtual host and its default limits.
         VhostWithLimits = 10,
-        /// A change may depend on the value that its proposer has seen.
-        Expectations = 10,
         /// The metadata records which definitions a start has imported.
         ImportedDefinitions = 10,
         /// The pattern of a policy that is set means what it means in RabbitMQ.
@@ -182,10 +166,6 @@ features! {
         LogContinuity = 3,
         /// The journal has a watermark file.
         Watermark = 6,
-        /// A session reports when a client settles deliveries that their queue has taken back.
-        LostDeliveries = 10,
-        /// A standalone node saves its transient messages at a stop, in case it grows next.
-        SavedTransients = 10,
         /// Connections between nodes are encrypted without certificates, and a plain peer is
         /// refused.
         EncryptedPeers = 10,

@@ -11,7 +11,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use crossbeam_utils::atomic::AtomicCell;
-use leveret_bytes::DataFeature;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::log::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_host::Age;
@@ -163,12 +162,6 @@ impl BodyStore {
     pub fn with_dead_letter_limits(mut self, limits: UnderWay) -> Self {
         self.under_way = limits.with_budgets(self.tenants.clone());
         self
-    }
-
-    /// Whether every member of the cluster can read what `feature` adds.
-    pub(crate) fn has_feature(&self, feature: DataFeature) -> bool {
-        let store = self.index.store();
-        store.is_none_or(|store| feature.is_on(&store))
     }
 
     /// Sets the function behind [`Store::delivery_time_ms`]. Only the first call has an effect.

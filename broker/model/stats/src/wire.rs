@@ -1,6 +1,6 @@
 //! The forms in which nodes send each other the reports of connections, channels, queues and nodes.
 //!
-//! Cluster version 9 has each of these reports in two pieces, and no other module shows that.
+//! Cluster version 10 has each of these reports in two pieces, and no other module shows that.
 
 use std::collections::BTreeMap;
 
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn connection_has_the_bytes_of_version_9() {
+    fn connection_has_the_bytes_of_version_10() {
         let stomp = received(STOMP);
         assert_eq!(stomp.protocol, "Web STOMP 1.2");
         assert_eq!(stomp.pending_bytes, 11);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_has_the_form_of_version_9() {
+    fn channel_has_the_form_of_version_10() {
         let wire = json!({
             "number": 1, "flow": "running", "connection": "a -> b", "node": "n@h", "user": "guest",
             "vhost": "/", "peer": "127.0.0.1:5", "confirm": true, "transactional": false,
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_has_the_form_of_version_9() {
+    fn queue_has_the_form_of_version_10() {
         let mut wire = json!({
             "report": {
                 "id": 1, "ready": 2, "unacked": 3, "ready_bytes": 4, "unacked_bytes": 5, "hot": 6,

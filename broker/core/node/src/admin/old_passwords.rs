@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering;
 
-use leveret_bytes::ClusterFeature;
 use leveret_stats::OldPasswordClient;
 use rustc_hash::FxHashSet;
 
@@ -18,12 +17,10 @@ impl Admin {
     ) -> (Vec<OldPasswordClient>, Vec<String>) {
         let mut clients = self.own_old_password_clients(user);
         let mut answered = Vec::from_iter(self.peers.own_id());
-        if ClusterFeature::OldPasswords.is_on(&self.base) {
-            let query = NodeQuery::OldPasswordClients(user.map(str::to_owned));
-            for (peer, more) in self.peers.query_all::<Vec<OldPasswordClient>>(&query) {
-                answered.push(peer);
-                clients.extend(more);
-            }
+        let query = NodeQuery::OldPasswordClients(user.map(str::to_owned));
+        for (peer, more) in self.peers.query_all::<Vec<OldPasswordClient>>(&query) {
+            answered.push(peer);
+            clients.extend(more);
         }
         let topology = self.base.topology();
         let missing = topology

@@ -12,7 +12,7 @@ use leveret_net::RefusalLog;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
-use leveret_topology::{Budget, Compatibility, QuorumRules, Refusal, Routing, Topology};
+use leveret_topology::{Budget, Compatibility, QuorumRules, Routing, Topology};
 use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
 use tokio::sync::Notify;
@@ -297,21 +297,6 @@ impl Base {
             self.topology().cluster_version()
         } else {
             self.store.data_version()
-        }
-    }
-
-    /// Checks that `feature`, which was introduced with `version`, may be used.
-    ///
-    /// # Errors
-    /// Refuses with 406 and the command that raises the cluster version.
-    pub fn require_version(&self, version: Version, feature: &str) -> Result<(), Refusal> {
-        let current = self.cluster_version();
-        if current >= version {
-            Ok(())
-        } else {
-            Err(Refusal::precondition(format!(
-                "{feature} needs cluster version {version}, and the cluster is at version {current}. Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
-            )))
         }
     }
 

@@ -9,7 +9,6 @@
 
 use std::error::Error;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
 use leveret_config::Config;
 use leveret_queue::Machine;
@@ -27,9 +26,6 @@ const BYTES_MAX: u64 = 256 << 20;
 /// Saves the transient data. Call between the last checkpoint and the close of the store, so that
 /// no segment with copies is removed.
 pub(super) fn save(base: &Base, queues: &Queues) -> Result<(), Box<dyn Error>> {
-    if !DataFeature::SavedTransients.is_on(base) {
-        return Ok(());
-    }
     let (journal, groups) = (base.store().journal(), queues.groups());
     let sizes = groups
         .iter()

@@ -4,7 +4,6 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
 use leveret_topology::{
     Command, DeclareQueue, Name, Pattern, QuorumRules, Refusal, SetPolicy, setting,
@@ -21,13 +20,6 @@ impl MetadataLog {
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_not_reserved()?;
         self.check_arguments(command)?;
-        if matches!(
-            command,
-            Command::AddPassword(_) | Command::SetOldPassword(_)
-        ) {
-            let since = ClusterFeature::OldPasswords.since();
-            self.base.require_version(since, "a second password")?;
-        }
         if let Command::SetPolicy(set) = command {
             let version = self.base.cluster_version();
             self.base
@@ -66,7 +58,6 @@ impl MetadataLog {
     pub(super) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
         if let Command::PutVhost(put) = command
             && self.new_vhost(command).is_some()
-            && ClusterFeature::VhostWithLimits.is_on(&self.base)
         {
             return Cow::Owned(Command::PutVhost(self.rules.with_default_limits(put)));
         }

@@ -4,7 +4,6 @@
 //! That lock does not stop a publish or a consumer that has already looked its queue up. The check
 //! therefore also marks the queue under its group's lock, and the queue refuses them from then on.
 
-use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
 use leveret_topology::{Command, QueueInfo, Refusal, Topology};
 
@@ -43,7 +42,6 @@ impl MetadataLog {
         };
         let now_ms = self.base.now_ms();
         let mut follow_up = FollowUp::default();
-        let may_keep_letters = ClusterFeature::KeptMessages.is_on(&self.base);
         let mut messages = 0;
         let mut is_marked = false;
         // The command is chosen before the lock is taken. If the check finds dead letters on their
@@ -59,9 +57,7 @@ impl MetadataLog {
                     messages = state.messages_to_delete();
                     if delete.keeps_letters {
                         messages = machine.delete_except_letters(id, now_ms, store, effects);
-                    } else if may_keep_letters
-                        && machine.has_pending_letters(id, now_ms, store, effects)
-                    {
+                    } else if machine.has_pending_letters(id, now_ms, store, effects) {
                         has_letters = true;
                         return Err(Refusal::precondition("the queue has dead letters"));
                     }
@@ -105,11 +101,8 @@ impl UnusedQueues for MetadataLog {
                 .with(|machine, store, effects| machine.postpone_end(id, now_ms, store, effects));
             return self.queues.run_follow_up(follow_up, now_ms);
         }
-        let is_overdue = || {
-            let group = self.queues.group(queue.group);
-            group.is_some_and(|group| group.with_machine(|machine| machine.is_overdue(id, now_ms)))
-        };
-        let keeps_letters = ClusterFeature::KeptMessages.is_on(&self.base) && is_overdue();
+        let keeps_letters = (self.queues.group(queue.group))
+            .is_some_and(|group| group.with_machine(|machine| machine.is_overdue(id, now_ms)));
         delete.keeps_letters = keeps_letters;
         let is_unused = |_: &Topology| {
             let mut may_go = false;

@@ -11,7 +11,6 @@
 use std::sync::atomic::Ordering;
 
 use leveret_amqp_codec::ReplyCode;
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::log::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_storage::Location;
@@ -140,9 +139,7 @@ impl MetadataLog {
     /// A start repeats this, so it need not be durable before the next command is.
     pub(crate) fn record_standalone_version(&self) -> Result<(), Refusal> {
         let version = self.base.cluster_version();
-        let is_due = self.mode.is_standalone()
-            && ClusterFeature::PartialPolicies.is_in(version)
-            && self.base.topology().rules_version() < version;
+        let is_due = self.mode.is_standalone() && self.base.topology().rules_version() < version;
         if is_due {
             self.submit_local(&Command::SetStandaloneVersion(version))?;
         }

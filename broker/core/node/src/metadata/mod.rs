@@ -25,7 +25,6 @@ mod slices;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_bytes::ClusterFeature;
 use leveret_topology::{CloseConnection, Command, Expectation, Outcome, OwnerId, Refusal};
 
 use crate::base::blocking_wait::{NoMajority, await_cluster};
@@ -190,12 +189,10 @@ impl MetadataLog {
             let apply = || self.submit_local_if(&command, |topology| expectation.check(topology));
             return Some(self.off_worker_if_long(&command, apply));
         }
-        if ClusterFeature::Expectations.is_on(&self.base) {
-            let mut results = self.submit_chain(&[&Command::Expect(expectation.clone()), command]);
-            // Otherwise the command is too large to share an entry.
-            if !matches!(results[..], [Ok(_)]) {
-                return results.pop();
-            }
+        let mut results = self.submit_chain(&[&Command::Expect(expectation.clone()), command]);
+        // Otherwise the command is too large to share an entry.
+        if !matches!(results[..], [Ok(_)]) {
+            return results.pop();
         }
         // This check misses a change that is still in flight.
         let checked = expectation.check(&self.base.topology());

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::{GroupId, Notify};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
@@ -245,13 +244,8 @@ impl Queues {
         match replica.prepare_delete(id, is_pinned, self.base.now_ms()) {
             DeleteStep::Propose => {}
             DeleteStep::AwaitCommit => return,
-            DeleteStep::End if ClusterFeature::KeptMessages.is_on(&self.base) => {
-                delete.keeps_letters = true;
-            }
-            DeleteStep::EndOrDelete => {
-                delete.keeps_letters = ClusterFeature::KeptMessages.is_on(&self.base);
-            }
-            DeleteStep::End | DeleteStep::Keep => return self.finish_delete(replica, id),
+            DeleteStep::End => delete.keeps_letters = true,
+            DeleteStep::Keep => return self.finish_delete(replica, id),
         }
         let on_done = move |result: Result<Outcome, Refusal>| {
             let Some(queues) = queues.upgrade() else {

@@ -4,7 +4,6 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, raft_term};
@@ -171,8 +170,7 @@ impl Transport for ClusterTransport {
     }
 
     fn await_end_of_turn(&self, group: GroupId) -> bool {
-        let may_share = |ends: &Arc<Endpoints>| ClusterFeature::SharedBatches.is_on(&ends.base);
-        let Some(ends) = self.ends().filter(may_share) else {
+        let Some(ends) = self.ends() else {
             return false;
         };
         let session = ends.groups.session(group);

@@ -100,7 +100,7 @@ impl IndexStore {
         }
     }
 
-    pub(crate) fn store(&self) -> Option<Arc<LogStore>> {
+    fn store(&self) -> Option<Arc<LogStore>> {
         self.store.get()?.upgrade()
     }
 

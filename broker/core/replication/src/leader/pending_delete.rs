@@ -45,8 +45,6 @@ pub enum DeleteStep {
     /// Propose that the queue [becomes an ending queue](leveret_queue::Machine::is_overdue), and
     /// then call [`ReplicatedGroup::delete_finished`].
     End,
-    /// As `End`, for a client's delete. A cluster version that cannot end the queue deletes it.
-    EndOrDelete,
     /// Keep the queue, and call [`ReplicatedGroup::delete_finished`].
     Keep,
 }
@@ -277,7 +275,7 @@ impl ReplicatedGroup {
                 .map(|pending| (pending.cause, pending.keeps_letters))
             {
                 Some((Cause::Committed, true)) if leading.has_ended(id) => DeleteStep::Keep,
-                Some((Cause::Committed, true)) => DeleteStep::EndOrDelete,
+                Some((Cause::Committed, true)) => DeleteStep::End,
                 Some((Cause::Committed, false)) => DeleteStep::Propose,
                 Some((Cause::Accepted, _)) => DeleteStep::AwaitCommit,
                 Some((Cause::Unused, _)) | None if is_pinned => {

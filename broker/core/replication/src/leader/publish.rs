@@ -20,9 +20,8 @@ pub(super) struct Publishes {
     pub(super) session: SessionId,
     number: u64,
     builder: EntryBuilder,
-    /// The settles of a transaction.
-    conditional: Vec<Settlement>,
-    step: Option<Box<TransactionStep>>,
+    /// A step of a transaction, with the settles that belong to it.
+    step: Option<(Box<TransactionStep>, Vec<Settlement>)>,
 }
 
 impl ReplicatedGroup {
@@ -133,10 +132,7 @@ impl ReplicatedGroup {
             builder.dated_by(ahead_ms);
         }
         let held_until_ms = acks.and_then(|acks| leading.hold_acks(acks, now_ms));
-        let mut conditional = Vec::new();
-        if mode == SettleMode::UnlessRefused || step.is_some() {
-            conditional = settles;
-        } else if copy.is_none() {
+        if step.is_none() && copy.is_none() {
             for settle in &settles {
                 leading.settle(session, settle, now_ms, &self.store);
             }
@@ -157,8 +153,7 @@ impl ReplicatedGroup {
             session,
             number,
             builder,
-            conditional,
-            step,
+            step: step.map(|step| (step, settles)),
         };
         if waits {
             leading.unadmitted.push(publishes);
@@ -180,7 +175,6 @@ impl ReplicatedGroup {
             session,
             number,
             mut builder,
-            mut conditional,
             step,
         } = publishes;
         debug_assert!(
@@ -197,8 +191,8 @@ impl ReplicatedGroup {
             self.id
         );
         let mut records = Vec::new();
-        if let Some(step) = step {
-            let step = (*step, &std::mem::take(&mut conditional)[..]);
+        if let Some((step, settles)) = step {
+            let step = (*step, &settles[..]);
             records = self.run_step(leading, (session, number), step, &mut builder, now_ms);
             leading.propose_now();
         }
@@ -208,14 +202,9 @@ impl ReplicatedGroup {
         // The entry records which publishes were refused. Applying it notifies the session.
         let effects = &mut leading.effects;
         self.store.report_refused_references(effects);
-        let outcome = leading
+        leading
             .machine
             .admit(&mut builder, now_ms, &*self.store, effects);
-        if outcome.refused.is_empty() {
-            for settle in &conditional {
-                leading.settle(session, settle, now_ms, &self.store);
-            }
-        }
         self.collect_effects(leading, now_ms);
         match (builder.ops(), held_until_ms) {
             (0, Some(until_ms)) if leading.due_ms > 0 => leading.due_ms = until_ms,

@@ -5,7 +5,6 @@
 
 use std::num::NonZeroU64;
 
-use leveret_bytes::DataFeature;
 use leveret_queue::{QueueId, Replica};
 use rustc_hash::FxHashSet;
 
@@ -45,11 +44,8 @@ impl ReplicatedGroup {
             // some messages could not be restored.
             let lost = got.iter().filter(|number| number.is_none()).count();
             if lost > 0 {
-                // An older session would never free the slots.
-                if self.store.has_feature(DataFeature::LostDeliveries) {
-                    let count = u32::try_from(lost).unwrap_or(u32::MAX);
-                    leading.machine.add_lost(queue, slot, count);
-                }
+                let count = u32::try_from(lost).unwrap_or(u32::MAX);
+                leading.machine.add_lost(queue, slot, count);
                 let numbers = got
                     .iter()
                     .map(|number| number.and_then(NonZeroU64::new))

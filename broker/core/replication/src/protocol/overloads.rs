@@ -70,28 +70,19 @@ impl InitialCredit {
 impl SettleMode {
     /// The empty settle that ends the settles of a batch with this mode.
     pub(crate) fn marker(self) -> Option<Settlement> {
-        let how = match self {
-            SettleMode::Prompt => return None,
-            SettleMode::Unawaited => Settle::Ack,
-            SettleMode::UnlessRefused => Settle::Drop,
-        };
-        Some(Settlement {
+        (self == SettleMode::Unawaited).then(|| Settlement {
             queue: NO_QUEUE,
             consumer: None,
-            how,
+            how: Settle::Ack,
             ranges: Default::default(),
         })
     }
 
     /// Removes the marker from a batch's settles, and returns its mode.
     fn take(settles: &mut Vec<Settlement>) -> SettleMode {
-        for mode in [SettleMode::Unawaited, SettleMode::UnlessRefused] {
-            if settles.last() == mode.marker().as_ref() {
-                settles.pop();
-                return mode;
-            }
-        }
-        SettleMode::Prompt
+        let marker = SettleMode::Unawaited.marker();
+        let taken = settles.pop_if(|last| Some(&*last) == marker.as_ref());
+        taken.map_or(SettleMode::Prompt, |_| SettleMode::Unawaited)
     }
 }
 

@@ -149,7 +149,6 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
             | Report { event: Lost { .. } | LostSettled { .. }, .. },
         reattach: Reattach { .. } => Reattach { next: 3, last: 5, asked: 2, claims: vec![claim] },
         unawaited: Batch { mode: Unawaited, .. } => batch(acks(), Unawaited, BatchContent::Empty),
-        transaction: Batch { mode: UnlessRefused, .. } => batch(acks(), UnlessRefused, publishes()),
         settles: Batch { mode: Prompt, content: BatchContent::Empty, .. }
             => batch(every_cause(), Prompt, BatchContent::Empty),
         publishes: Batch { mode: Prompt, content: BatchContent::Publishes(_), .. }

@@ -31,9 +31,6 @@ pub enum SettleMode {
     Prompt,
     /// The settles are acks whose commit nobody waits for, so the leader may postpone it.
     Unawaited,
-    /// The settles belong to a transaction at cluster version 9. They apply only if no queue
-    /// refuses a publish of the batch.
-    UnlessRefused,
 }
 
 /// The part of a batch that follows its settles.

@@ -76,8 +76,6 @@ enum Origin {
     Client {
         is_awaited: bool,
     },
-    /// See [`GroupSession::submit_transaction`].
-    Transaction,
 }
 
 /// Identifies one period of a group's leadership. Sessions ignore messages from any other term or
@@ -210,26 +208,6 @@ impl GroupSession {
         refused: Option<&Refused>,
     ) -> u64 {
         self.submit_batch(encode(entry), settles, notify, refused, Origin::Node, None)
-    }
-
-    /// Submits a transaction's part at cluster version 9. The settles apply only if no queue refuses
-    /// a publish. After a refusal the caller must release the consumers that they name.
-    pub fn submit_transaction(
-        &self,
-        entry: Option<EntryBuilder>,
-        settles: &[SettleRange],
-        notify: Arc<dyn Notify>,
-        refused: &Refused,
-    ) -> u64 {
-        let (notify, refused) = (Some(notify), Some(refused));
-        self.submit_batch(
-            encode(entry),
-            settles,
-            notify,
-            refused,
-            Origin::Transaction,
-            None,
-        )
     }
 
     /// The sequence number of a consumer's unacked delivery, unless the consumer has lost it.

@@ -461,9 +461,7 @@ impl SessionState {
         origin: Origin,
     ) -> (UncommittedBatch, bool) {
         let is_unawaited = origin == Origin::Client { is_awaited: false } && !has_publishes;
-        let mode = if origin == Origin::Transaction && has_publishes && !settles.is_empty() {
-            SettleMode::UnlessRefused
-        } else if is_unawaited && self.are_client_acks(&settles) {
+        let mode = if is_unawaited && self.are_client_acks(&settles) {
             SettleMode::Unawaited
         } else {
             SettleMode::Prompt

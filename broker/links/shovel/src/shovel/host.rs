@@ -28,8 +28,4 @@ pub trait Host: Send + Sync + 'static {
     fn stream_end(&self, _id: u64) -> Result<Option<i64>, String> {
         Ok(None)
     }
-    /// Whether the shovels of every node keep a message that matches no binding.
-    fn keeps_unroutable(&self) -> bool {
-        true
-    }
 }

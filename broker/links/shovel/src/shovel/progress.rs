@@ -42,10 +42,8 @@ impl Watch for Watching<'_> {
     fn unroutable(&self) -> Unroutable {
         if self.shovel.definition.drops_unroutable {
             Unroutable::Drop
-        } else if self.shovel.host.keeps_unroutable() {
-            Unroutable::Keep
         } else {
-            Unroutable::KeepIfUnbound
+            Unroutable::Keep
         }
     }
 
@@ -91,7 +89,7 @@ impl Watch for Watching<'_> {
                 name = status.name,
                 count,
                 "shovel dropped unroutable messages; they are lost. To keep them, clear its \
-                 dest-unroutable, or finalize the upgrade"
+                 dest-unroutable"
             );
         }
     }

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::streams::StreamAdmin;
 use leveret_node::{Node, QueueCensus};
@@ -53,7 +52,7 @@ impl Merge {
             .vhost(vhost)
             .map(VHost::queues)
             .unwrap_or_default();
-        if queues.is_empty() || !ClusterFeature::MergedRestores.is_on(node.base()) {
+        if queues.is_empty() {
             return Ok(());
         }
         if self.task == 0 {
@@ -125,7 +124,6 @@ pub(super) fn record_restored<'a>(
 
 /// Checks that a backup may be merged into these occupied virtual hosts.
 pub(super) fn check(node: &Node, begin: &Begin, occupied: &[String]) -> Result<(), Failure> {
-    let can_merge = ClusterFeature::MergedRestores.is_on(node.base());
     let own_id = node.admin().overview().cluster_id();
     let source = begin
         .source
@@ -141,8 +139,6 @@ pub(super) fn check(node: &Node, begin: &Begin, occupied: &[String]) -> Result<(
             "it still has queues that are in this backup, so their messages would be repeated"
         } else if begin.source.is_none() && has_messages(node, name)? {
             "this backup does not name its source, so the messages there may be those of the backup"
-        } else if !can_merge {
-            "a restore merges only after `leveret ctl finalize_upgrade`"
         } else {
             continue;
         };

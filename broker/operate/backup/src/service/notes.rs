@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::streams::StreamAdmin;
@@ -81,9 +80,6 @@ pub(super) fn restore(node: &Node, queue: &QueueInfo, note: &[u8]) -> Result<(),
 /// Makes the streams among `queues` continue above every offset that their originals may have used
 /// after the backup. A consumer that has kept such an offset would otherwise skip new messages.
 pub(super) fn skip_lost_offsets(node: &Node, queues: &[Arc<QueueInfo>]) -> Result<(), Failure> {
-    if !ClusterFeature::RestoredOffsets.is_on(node.base()) {
-        return Ok(());
-    }
     let mut entries = Vec::new();
     for stream in queues
         .iter()

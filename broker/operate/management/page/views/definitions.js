@@ -1,11 +1,9 @@
 import { h, attempt, fill, offer, warning } from "../dom.js";
 import { confirmAndRun, question } from "../action.js";
-import { get, post, text } from "../api.js";
+import { post, text } from "../api.js";
 import { count, counted } from "../format.js";
 import { parse } from "../json.js";
 import { inVhost, seeVhosts, session } from "../main.js";
-
-const DRY_RUN_VERSION = 10;
 
 const listed = (title, lines, total = lines.length) => lines.length > 0 &&
   [h("p", {}, total > lines.length ? `${title}, ${count(lines.length)} of ${count(total)}:` : `${title}:`), h("pre", {}, lines.join("\n"))];
@@ -41,9 +39,6 @@ export function definitions() {
       verb: "Import it",
       ask: async () => {
         if (!chosen) throw new Error("Choose a file first.");
-        // A load balancer could pass the dry run to a node that ignores `dry_run`, and imports.
-        const older = (await get("cluster-version")).nodes.find((node) => node.newest_version && node.newest_version < DRY_RUN_VERSION);
-        if (older) throw new Error(`Nothing was imported. Upgrade ${older.name} first, or use leveret ctl import_definitions.`);
         const plan = await post(`${where}?dry_run=true`, chosen);
         if (plan.totals.objects > 0) return importQuestion(chosen.name, target, plan);
         fill(result, listed("Warnings", plan.warnings));

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, Progress,
@@ -165,10 +164,7 @@ impl Attempt {
         let source = Arc::clone(&self.source);
         loop {
             let mut routing = Routing::new(&source.vhost, exchange, publication);
-            // An earlier version would drop a letter that this check leaves without a route.
-            let keeps_letters =
-                ClusterFeature::KeptMessages.is_in(groups.base.store.data_version());
-            routing.author = source.dead_letter_author().filter(|_| keeps_letters);
+            routing.author = source.dead_letter_author();
             let mut budget = Budget::default();
             let is_complete = groups.base.complete_routing(&mut routing, &mut budget);
             self.steps += budget.used();

@@ -332,9 +332,7 @@ impl Queues {
     /// The parts that have waited for a second or more, on all reachable nodes. Blocks.
     pub fn stalled_parts(&self) -> BTreeMap<QueueId, WaitingParts> {
         let mut reports = self.own_stalled_parts();
-        if let Some(cluster) = self.cluster()
-            && leveret_bytes::ClusterFeature::AtomicTransactions.is_in(self.base.cluster_version())
-        {
+        if let Some(cluster) = self.cluster() {
             let answers =
                 (cluster.rpc).query_all::<Vec<(QueueId, WaitingParts)>>(&NodeQuery::WaitingParts);
             reports.extend(answers.into_iter().flat_map(|(_, report)| report));

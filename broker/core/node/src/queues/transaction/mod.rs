@@ -8,14 +8,12 @@ mod coordinator;
 mod delete;
 mod forwarder;
 mod pause;
-mod per_group;
 mod steps;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::memory::Area;
@@ -244,12 +242,8 @@ impl Queues {
                 break;
             }
         }
-        if ClusterFeature::AtomicTransactions.is_in(self.base.cluster_version()) {
-            let commit = coordinator::commit(Arc::clone(self), transaction, Arc::clone(reply));
-            leveret_host::spawn_on(cluster.rpc.runtime(), commit);
-        } else {
-            per_group::commit(self, transaction, reply);
-        }
+        let commit = coordinator::commit(Arc::clone(self), transaction, Arc::clone(reply));
+        leveret_host::spawn_on(cluster.rpc.runtime(), commit);
         None
     }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_queue::transaction::TransactionId;
@@ -20,7 +19,7 @@ use crate::base::blocking_wait::{NoMajority, await_cluster};
 /// A pause of the commits in some groups. It ends when it is dropped, or after `PAUSE_MS`.
 pub struct CommitPause {
     queues: Arc<Queues>,
-    /// `None` on a standalone node, and at cluster version 9.
+    /// `None` on a standalone node.
     id: Option<TransactionId>,
     groups: BTreeSet<GroupId>,
     renewed: Instant,
@@ -31,11 +30,9 @@ pub struct CommitPause {
 impl CommitPause {
     /// A pause that has no group yet.
     pub fn new(queues: &Arc<Queues>) -> CommitPause {
-        let is_needed = ClusterFeature::AtomicTransactions.is_in(queues.base.cluster_version());
-        let cluster = queues.cluster().filter(|_| is_needed);
         CommitPause {
             queues: Arc::clone(queues),
-            id: cluster.map(|cluster| queues.new_transaction_id(cluster)),
+            id: (queues.cluster()).map(|cluster| queues.new_transaction_id(cluster)),
             groups: BTreeSet::new(),
             renewed: leveret_host::now(),
             has_lapsed: false,

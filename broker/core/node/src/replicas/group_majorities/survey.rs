@@ -46,8 +46,7 @@ struct Answer {
     replicas: BTreeMap<GroupId, Progress>,
     /// The node is waiting in `prepare_stop`.
     is_stopping: bool,
-    /// The node stops if its peers do. A node whose newest version is 9 omits this field.
-    #[serde(default)]
+    /// The node stops if its peers do.
     is_ready_to_stop: bool,
 }
 
@@ -273,20 +272,5 @@ impl Majorities {
             view
         };
         ids.into_iter().map(view).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A node whose answer is not decoded counts as behind, so no upgraded node could be drained.
-    #[test]
-    fn answer_of_version_9_decodes() {
-        let sent =
-            r#"{"replicas":{"0":{"member":2,"applied":7,"configs":[[1,2,3]]}},"is_stopping":true}"#;
-        let answer: Answer = serde_json::from_str(sent).expect("an answer");
-        assert_eq!(answer.replicas[&METADATA_GROUP].applied, 7);
-        assert!(answer.is_stopping && !answer.is_ready_to_stop);
     }
 }

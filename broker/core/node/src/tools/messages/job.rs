@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use leveret_amqp_codec::ReplyCode;
 use leveret_audit::{Origin, Pending};
-use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_queue::{Receipt, Seq};
 use leveret_topology::{QueueInfo, QueueType, Refusal};
@@ -181,10 +180,8 @@ impl Job {
             progress: progress.clone(),
         };
         let mut saved = json!(saved);
-        if ClusterFeature::BatchAsText.is_on(&self.tools.base) {
-            // Each node parses, checks and copies the task. A list would be 3,000 values.
-            saved["progress"]["removals"] = saved["progress"]["removals"].to_string().into();
-        }
+        // Each node parses, checks and copies the task. A list would be 3,000 values.
+        saved["progress"]["removals"] = saved["progress"]["removals"].to_string().into();
         self.tools
             .change_task(task_name(self.plan.number), revision, Some(saved))
     }

@@ -12,7 +12,7 @@ use leveret_queue::{EntryBuf, QueueId, SettleRange, select_queues};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Forwarding;
-use crate::protocol::{BatchContent, Settlement};
+use crate::protocol::BatchContent;
 use crate::session::refusal_cells::RefusalCells;
 use crate::session::state::{SessionState, UncommittedBatch};
 use crate::session::{GroupSession, Origin, Refused};
@@ -58,13 +58,9 @@ impl Watermark {
 }
 
 #[derive(Default)]
-pub(super) struct Progress {
+struct Progress {
     uncommitted: usize,
     refused: BTreeSet<u32>,
-    /// A transaction's settles. They follow its publishes, unless one of those is refused.
-    pub deferred: Vec<SettleRange>,
-    /// The same for consumers that have ended.
-    pub released: Vec<Settlement>,
 }
 
 /// The outcome of a split batch.
@@ -73,7 +69,7 @@ pub(in crate::session) struct Split {
     home: GroupId,
     number: u64,
     refused: RefusalCells,
-    pub(super) progress: Mutex<Progress>,
+    progress: Mutex<Progress>,
 }
 
 /// The queues that a session's entry names.
@@ -131,31 +127,18 @@ impl Split {
     }
 
     /// Records the outcome of a part. The caller holds no session's lock.
-    pub fn commit_part(self: &Arc<Self>, refused: Vec<u32>) {
+    pub fn commit_part(&self, refused: Vec<u32>) {
         let mut progress = self.progress.lock();
         progress.refused.extend(refused);
         progress.uncommitted -= 1;
         if progress.uncommitted > 0 {
             return;
         }
-        let Progress {
-            refused,
-            deferred,
-            released,
-            ..
-        } = std::mem::take(&mut *progress);
+        let refused = std::mem::take(&mut progress.refused);
         drop(progress);
         let Some(home) = self.forwarding.session(self.home) else {
             return;
         };
-        if refused.is_empty() && !(deferred.is_empty() && released.is_empty()) {
-            let submitting = self.add_part();
-            self.distribute(self.home, None, &deferred, Origin::Node);
-            for settle in released {
-                home.submit_released(settle, self);
-            }
-            return submitting.commit_part(Vec::new());
-        }
         self.refused.fill(refused);
         let mut inner = home.inner.lock();
         inner.watermark.unfinished.remove(&self.number);
@@ -178,7 +161,7 @@ impl Split {
         self: &Arc<Self>,
         known: GroupId,
         entry: Option<Bytes>,
-        mut settles: &[SettleRange],
+        settles: &[SettleRange],
         origin: Origin,
     ) {
         let queues = entry
@@ -190,12 +173,6 @@ impl Split {
             queues.map(|queue| (queue, self.forwarding.group_of(queue, known))),
         );
         let groups = BTreeSet::from_iter(located.values());
-        if origin == Origin::Transaction && entry.is_some() && groups.len() > 1 {
-            self.progress
-                .lock()
-                .deferred
-                .extend_from_slice(std::mem::take(&mut settles));
-        }
         for group in groups {
             let is_here = |queue| located.get(&queue) == Some(group);
             let entry = entry
@@ -266,22 +243,5 @@ impl GroupSession {
         submitting.distribute(self.group, entry, settles, origin);
         submitting.commit_part(Vec::new());
         submitting.number
-    }
-
-    fn submit_released(&self, settle: Settlement, split: &Arc<Split>) {
-        let mut inner = self.inner.lock();
-        if let Some(next) = self.successor(&inner, settle.queue) {
-            drop(inner);
-            return next.submit_released(settle, split);
-        }
-        let split = Some(split.add_part());
-        inner.push_batch(
-            UncommittedBatch {
-                split,
-                ..UncommittedBatch::unobserved(vec![settle], BatchContent::Empty)
-            },
-            false,
-        );
-        self.pump(inner);
     }
 }

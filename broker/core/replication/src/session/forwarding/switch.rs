@@ -1,20 +1,19 @@
 //! Hands the consumers, requests and uncommitted batches of moved queues to their new sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_cluster::GroupId;
-use leveret_queue::{ConsumerSlot, QueueId, SettleRange, UnackedRange, select_queues};
+use leveret_queue::{QueueId, select_queues};
 
 use super::invariants::Holdings;
 use super::split::{Split, queues_of_batch};
 use super::{Forwarding, Table};
 use crate::leader::uses_queue;
-use crate::protocol::{BatchContent, SettleMode, Settlement, ToLeader};
+use crate::protocol::{BatchContent, SettleMode, ToLeader};
 use crate::session::GroupSession;
-use crate::session::consumer::{Consumer, Unacked};
+use crate::session::consumer::Consumer;
 use crate::session::state::{PendingRequest, SessionState, Settles, UncommittedBatch};
 
 /// A queue that has changed its group.
@@ -201,14 +200,8 @@ impl GroupSession {
         };
         let split = Arc::clone(batch.split.get_or_insert_with(new));
         let content = std::mem::replace(&mut batch.content, BatchContent::Empty);
-        let mut mode = std::mem::replace(&mut batch.mode, SettleMode::Prompt);
+        let mode = std::mem::replace(&mut batch.mode, SettleMode::Prompt);
         let mut settles = std::mem::take(&mut batch.settles);
-        if mode == SettleMode::UnlessRefused && groups.len() > 1 {
-            mode = SettleMode::Prompt;
-            settles
-                .drain(..)
-                .for_each(|settle| defer(inner, settle, &split));
-        }
         for group in groups {
             let is_here = |queue| group_of(queue) == group;
             let content = match &content {
@@ -263,40 +256,5 @@ impl GroupSession {
             inner.last_request += 1;
             inner.requests.insert(inner.last_request, pending);
         }
-    }
-}
-
-/// Postpones a transaction's settle. Its consumer holds the messages again, so that it claims them.
-fn defer(inner: &mut SessionState, settle: Settlement, split: &Split) {
-    let mut progress = split.progress.lock();
-    let Some(consumer) = settle.consumer.and_then(|key| inner.consumer(key)) else {
-        return progress.released.push(settle);
-    };
-    let Settlement {
-        queue, how, ranges, ..
-    } = settle;
-    for range in ranges {
-        let first = range.cause.join(consumer.held.given() + 1, how);
-        for seq in (range.first..).take(range.count as usize) {
-            // The reattach assigns the delivery number.
-            consumer.held.add(Unacked {
-                number: Some(NonZeroU64::MIN),
-                seq,
-            });
-        }
-        if let Some(limiter) = consumer
-            .spec
-            .limiter
-            .as_ref()
-            .filter(|limiter| !limiter.is_credit())
-        {
-            limiter.occupy(range.count);
-        }
-        let (slot, count) = (ConsumerSlot::from_key(consumer.key), range.count);
-        progress.deferred.push(SettleRange {
-            queue,
-            how,
-            range: UnackedRange { slot, first, count },
-        });
     }
 }
