@@ -116,17 +116,8 @@ features! {
         KeptMessages = 10,
         /// A policy applies to a queue although it has keys that the queue's type does not support.
         PartialPolicies = 10,
-        /// A stored session without an expiry stays while it has messages.
-        KeptSessions = 10,
-        /// A full store of retained messages refuses a publish, and keeps the topic's older message.
-        RefusedRetains = 10,
-        /// A stream refuses a new name beyond its bound of stored offsets and sequences, and records
-        /// the ids that a publisher has skipped.
-        RefusedReferences = 10,
         /// An auto-delete delayed exchange stays until its messages are due.
         AwaitedDelays = 10,
-        /// A non-durable queue or exchange may become durable.
-        DurableRedeclares = 10,
         /// A new queue avoids the groups whose majority is on drained nodes.
         UndrainedPlacement = 10,
         /// The metadata leader chooses the targets of all moving queues before any of them moves.

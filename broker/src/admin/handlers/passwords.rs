@@ -82,8 +82,8 @@ pub fn list_old_clients(node: &Node, request: &Request) -> Result {
     let (clients, missing) = node.admin().old_password_clients(name);
     if !missing.is_empty() {
         let text = format!(
-            "the list would lack the clients of {}. Check that these nodes are reachable and that \
-             their upgrade is finalized, and try again",
+            "the list would lack the clients of {}. Check that these nodes are reachable, and try \
+             again",
             missing.join(", ")
         );
         return Err(Failure::new(exit::TEMPORARY, text));

@@ -327,7 +327,7 @@ impl DeadLetters {
         }
         let checks = checks.as_deref();
         let is_kept = attempt.hand_on == HandOn::AtLeastOnce;
-        let Some(delayed) = Delayed::split(&self.base, &queues, &properties, is_kept) else {
+        let Some(delayed) = Delayed::split(&queues, &properties, is_kept) else {
             return attempt.add(groups, queues, checks, &message, deaths);
         };
         let waiting = delayed.message(&message, self.base.now_ms());

@@ -8,14 +8,13 @@ use std::sync::Arc;
 
 use leveret_amqp_codec::properties::PropertiesEdit;
 use leveret_amqp_codec::{FieldValue, PropertiesRef};
-use leveret_bytes::ClusterFeature;
 use leveret_queue::{DeadLetter, NewMessage, Obstacle};
 use leveret_topology::{DELAY_HEADER, MessageAttributes, QueueInfo, delay_ms};
 
 use super::dead_letter::DeadLetters;
 use super::dead_letter::attempt::Attempt;
 use super::routing_keys::{all_keys, hide_bcc};
-use crate::{Attributes, Base, Counts, Queues};
+use crate::{Attributes, Counts, Queues};
 
 /// Marks a message that must reach a queue, while it is in a delay queue.
 const MANDATORY_HEADER: &str = "x-leveret-mandatory";
@@ -46,7 +45,6 @@ impl<'a> Delayed<'a> {
     /// Splits a route. Returns `None` if it has no delay queue. A message that `is_mandatory`
     /// stays in the delay queue if it has no route when it is due.
     pub fn split(
-        base: &Base,
         route: &[Arc<QueueInfo>],
         properties: &'a [u8],
         is_mandatory: bool,
@@ -59,8 +57,7 @@ impl<'a> Delayed<'a> {
         let encoded = PropertiesRef::new(properties);
         let delay_ms = Attributes::new(&encoded).delay_ms().unwrap_or(0);
         let mut stored = Cow::Borrowed(properties);
-        let is_kept = is_mandatory && ClusterFeature::KeptMessages.is_in(base.store.data_version());
-        if is_kept {
+        if is_mandatory {
             let mut headers = encoded.decode_headers().unwrap_or_default();
             headers.insert(MANDATORY_HEADER, FieldValue::Bool(true));
             stored = PropertiesEdit::new(properties)

@@ -136,8 +136,7 @@ impl ClientSession {
                 self.check_queue_share(1)?;
             }
         }
-        let command = if !is_new && as_existing.is_some() && declare.durable && self.makes_durable()
-        {
+        let command = if !is_new && as_existing.is_some() && declare.durable && self.is_oslo() {
             Command::MakeExchangeDurable {
                 vhost: declare.vhost.clone(),
                 name: declare.name.clone(),
@@ -405,7 +404,7 @@ impl ClientSession {
             })?;
             if let Some(found) = found {
                 if declare.durable && !found.durable {
-                    if self.makes_durable() {
+                    if self.is_oslo() {
                         let command = Command::MakeQueueDurable {
                             queue: found.id,
                             group: declare.placement.local,

@@ -7,7 +7,6 @@
 //! The session checks the declare with the existing durability. Replicas apply commands strictly,
 //! so nodes with different settings cannot diverge.
 
-use leveret_bytes::ClusterFeature;
 use leveret_topology::{DeclareExchange, DeclareQueue, QueueId, RefusalCause, Resource, Topology};
 
 use super::{ClientSession, Fault, FaultCause};
@@ -26,12 +25,6 @@ impl ClientSession {
 
     fn accepts_other_durability(&self) -> bool {
         self.base.config.queues.redeclare_ignores_durability || self.is_oslo()
-    }
-
-    /// Whether this client's durable declare makes a non-durable object durable. The caller must not
-    /// hold the topology's lock.
-    pub(super) fn makes_durable(&self) -> bool {
-        self.is_oslo() && ClusterFeature::DurableRedeclares.is_on(&self.base)
     }
 
     /// Waits for a queue that is becoming durable, so that the client's confirms mean what it expects.

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_topology::{Command, Name, OwnerId, QueueInfo, Refusal, SessionChange, StoredSession};
 use parking_lot::Mutex;
 
@@ -73,9 +72,6 @@ impl Sweeps {
 impl Sessions {
     fn overdue_sessions(&self) -> Vec<Overdue> {
         let (base, settings) = (&self.base, &self.protocols().mqtt);
-        if !ClusterFeature::KeptSessions.is_on(base) {
-            return Vec::new();
-        }
         let default_s = settings.max_session_expiry_s.max(OVERDUE_S_MIN);
         let reached_ms = base.queue_time().clock().reached_ms(base.now_ms());
         let latest_ms = reached_ms.saturating_sub(u64::from(default_s) * 1000);

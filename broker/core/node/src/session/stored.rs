@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_amqp_codec::ReplyCode;
-use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
 use leveret_topology::{
     Binding, Command, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
@@ -344,7 +343,7 @@ impl ClientSession {
                 progress: progress.map(|it| (self.id, it.to_vec())),
                 retained: kept,
                 limits,
-                keeps_older: ClusterFeature::RefusedRetains.is_on(&self.base),
+                keeps_older: true,
             });
         }
         // A repeated request finds its proposal, and builds none.

@@ -13,7 +13,6 @@ use std::time::Duration;
 use leveret_amqp_codec::properties::{PropertiesEdit, Property};
 use leveret_amqp_codec::{FieldValue, PropertiesRef};
 use leveret_auth::{Login, Protocol, Task};
-use leveret_bytes::ClusterFeature;
 use leveret_topology::{
     Actor, Command, ExternalPermissions, Name, OwnerId, Resource, RetainedLimits, SessionChange,
     Will,
@@ -295,7 +294,7 @@ async fn retain(parts: &Sessions, author: &Author, (vhost, id, _): &WillId, will
         progress: None,
         retained,
         limits,
-        keeps_older: ClusterFeature::RefusedRetains.is_on(&parts.base),
+        keeps_older: true,
     };
     let command = Command::change_session(vhost, id, parts.base.queue_time().now_ms(), save);
     let reply = PendingReply::new(Question::Proposal, Arc::default());

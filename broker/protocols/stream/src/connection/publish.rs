@@ -42,7 +42,7 @@ impl Connection {
         let mut session = StreamPublisher::declare(&mut self.client, stream, reference)?;
         if self.writer.has_refused {
             // The stream has no sequence for a publisher whose ids were all refused.
-            session.note_refusal(&self.client, 0);
+            session.note_refusal(0);
         }
         let has_name = |other: &Publisher| {
             *other.reference == *reference && other.stream().id == session.stream().id
@@ -97,7 +97,7 @@ impl Connection {
             if let Some(known) = self.publishers.get_mut(&publisher) {
                 known.listed.add_errored(refused.len() as u64);
                 if let Some(id) = refused.iter().max() {
-                    known.session.note_refusal(&self.client, *id);
+                    known.session.note_refusal(*id);
                 }
             }
             let Some((_, rest)) = invalid else {

@@ -352,7 +352,7 @@ impl SessionChannel {
             self.next_mark(client, mode);
             return Ok(());
         }
-        let split = || Delayed::split(&client.base, &route, message.properties, mode.is_mandatory);
+        let split = || Delayed::split(&route, message.properties, mode.is_mandatory);
         if may_delay && let Some(delayed) = split() {
             let enqueue = || self.enqueue_delayed(client, &delayed, checks, &message, mode, out);
             return run_blocking(publish.body.len(), enqueue);

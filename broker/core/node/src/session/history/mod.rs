@@ -303,7 +303,7 @@ impl History {
             priority: properties.priority().unwrap_or(0),
             time_ms: now_ms,
         };
-        if let Some(delayed) = Delayed::split(&self.base, &route, message.properties, false) {
+        if let Some(delayed) = Delayed::split(&route, message.properties, false) {
             enqueue_route(
                 entries,
                 &delayed.queues,

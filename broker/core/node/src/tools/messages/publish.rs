@@ -23,7 +23,7 @@ use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
 use crate::queues::search::{Content, Death, State, unavailable};
 use crate::session::publisher::ENTRY_BYTES_MAX;
-use crate::{Attributes, Base, Delayed, DuplicateChecks, EntrySink, Submission, enqueue_route};
+use crate::{Attributes, Delayed, DuplicateChecks, EntrySink, Submission, enqueue_route};
 
 /// The time for which a batch waits for its commit, and for the end of an alarm.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -105,7 +105,7 @@ impl EntrySink for JobBatch {
 }
 
 impl JobBatch {
-    fn add(&mut self, base: &Base, routed: Routed, receipt: Option<Receipt>, now_ms: u64) {
+    fn add(&mut self, routed: Routed, receipt: Option<Receipt>, now_ms: u64) {
         let content = &routed.content;
         let checks = routed.checks.as_deref();
         let with_receipt = receipt.map(|receipt| DuplicateChecks::with_receipt(checks, receipt));
@@ -121,7 +121,7 @@ impl JobBatch {
             priority: properties.priority().unwrap_or(0),
             time_ms: now_ms,
         };
-        let delayed = Delayed::split(base, &routed.queues, message.properties, true);
+        let delayed = Delayed::split(&routed.queues, message.properties, true);
         if let Some(delayed) = &delayed {
             enqueue_route(
                 self,
@@ -392,7 +392,7 @@ impl Publisher<'_> {
                 if checks_limits {
                     limits.add_copy(&routed, content.body.len() as u32)?;
                 }
-                batch.add(&self.tools.base, routed, receipt, self.tools.base.now_ms());
+                batch.add(routed, receipt, self.tools.base.now_ms());
                 if batch.bytes >= ENTRY_BYTES_MAX || batch.fan_out >= FAN_OUT_MAX {
                     break;
                 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_host::blocking::run_blocking;
 use leveret_queue::{Predecessor, SavedChunk};
 use leveret_stream_codec::{NewChunk, Published};
@@ -52,7 +51,7 @@ impl StreamPublisher {
         let reference = check_reference(reference)?;
         let stream = find_stream(client, stream, Permission::Write)?;
         let mut reached = None;
-        if !reference.is_empty() && ClusterFeature::RefusedReferences.is_on(&client.base) {
+        if !reference.is_empty() {
             reached = admit_publisher(client, &stream, reference)?;
         }
         Ok(StreamPublisher {
@@ -100,12 +99,10 @@ impl StreamPublisher {
     }
 
     /// Records that the client is told of the refusal of `id`, and may resend it after higher ones.
-    pub fn note_refusal(&mut self, client: &ClientSession, id: u64) {
+    pub fn note_refusal(&mut self, id: u64) {
         self.highest_id = self.highest_id.max(Some(id));
-        if ClusterFeature::RefusedReferences.is_on(&client.base) {
-            self.may_skip = true;
-            self.gaps_left = GAPS_MAX;
-        }
+        self.may_skip = true;
+        self.gaps_left = GAPS_MAX;
     }
 
     /// Advances the publisher to the last id of `entries`, and returns what precedes the first.
