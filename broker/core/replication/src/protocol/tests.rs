@@ -151,7 +151,6 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
             | Report { event: Lost { .. } | LostSettled { .. }, .. },
         reattach: Reattach { .. } => Reattach { next: 3, last: 5, asked: 2, claims: vec![claim] },
         unawaited: Batch { mode: Unawaited, .. } => batch(acks(), Unawaited, BatchContent::Empty),
-        transaction: Batch { mode: UnlessRefused, .. } => batch(acks(), UnlessRefused, publishes()),
         settles: Batch { mode: Prompt, content: BatchContent::Empty, .. }
             => batch(every_cause(), Prompt, BatchContent::Empty),
         publishes: Batch { mode: Prompt, content: BatchContent::Publishes(_), .. }
@@ -304,10 +303,7 @@ fn each_message_has_a_form_of_its_own_after_version_10() {
         out.extend(tail.unwrap_or_default());
         let is_disguised = msg.disguise().is_some_and(|disguised| disguised != msg);
         assert_eq!(out != released_bytes(name), is_disguised, "{name}");
-        // Only version 9 sends the mode of this sample.
-        if name != "transaction" {
-            assert_eq!(ToLeader::decode(&out.into()), Ok(msg));
-        }
+        assert_eq!(ToLeader::decode(&out.into()), Ok(msg));
     }
     for (name, msg) in from_leader_samples() {
         let mut out = Vec::new();

@@ -3,7 +3,6 @@
 use std::borrow::BorrowMut;
 
 use leveret_amqp_codec::ReplyCode;
-use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
 use leveret_topology::{
     Name, OwnerId, Permission, RetainedLimits, SessionChange, StoredMessage, StoredSession,
@@ -221,7 +220,7 @@ impl Ownership {
                 progress: progress.map(|it| (client.id, it.to_vec())),
                 retained: kept,
                 limits,
-                keeps_older: ClusterFeature::RefusedRetains.is_on(&client.base),
+                keeps_older: true,
             });
         }
         // A repeated request finds its proposal, and builds none.
