@@ -2,6 +2,7 @@
 or if the variable of `previous_release.py` names that binary."""
 
 import contextlib
+import subprocess
 import sys
 import threading
 import time
@@ -291,6 +292,18 @@ def test_stuck_and_due_messages_outlast_an_upgrade_and_its_rollback(old, new, tm
     channel.consume("target", no_ack=True)
     bodies = sorted(delivery.body for delivery in channel.deliveries(8, timeout=DEADLINE_S))
     assert bodies == [b"%s %d" % (kind, number) for kind in (b"due", b"expired") for number in range(1, 5)]
+
+
+def test_search_for_stuck_messages_asks_for_the_finalize(old, new, tmp_path, closing):
+    cluster = closing(Cluster(old, tmp_path))
+    asked = cluster.nodes[0]
+    asked.binary = new
+    cluster.start()
+    Wire.opened(address(asked)).channel().declare("source", durable=True)
+    words = [new, "messages", "search", "source", "--stuck", "any", "--data-dir", str(asked.data_dir)]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    assert done.returncode != 0
+    assert "finalize_upgrade" in done.stderr
 
 
 def test_doctor_works_beside_the_previous_release(old, new, tmp_path, closing):

@@ -55,7 +55,7 @@ pub(crate) const STREAM_ENDPOINT: u8 = 48;
 /// A node of release 0.7.0 sends it when its disk is short. The receiver ignores it.
 pub(crate) const GIVE_WAY: u8 = 49;
 /// The size of a virtual host's publishes that wait in the outbox of the frame's group: `bytes u64`,
-/// then the name. From cluster version 10 on.
+/// then the name.
 pub(crate) const OUTBOX_BYTES: u8 = 50;
 /// A virtual host's name and its `Figures` in the groups that the sender leads, in JSON.
 pub(crate) const VHOST_FIGURES: u8 = 51;

@@ -36,7 +36,6 @@ impl Query {
     }
 
     fn scan(&self, queue: &QueueInfo, body_max: u32, limit: u64) -> Result<Scan> {
-        self.filter.compile()?;
         let mut scan = Scan {
             limit,
             ..Scan::new(self.filter.clone(), body_max)
@@ -54,7 +53,9 @@ impl Query {
 impl Messages {
     /// Passes pages to `add` while it returns `true`. Returns the fields that all replies have.
     fn read(&self, queue: &QueueInfo, mut scan: Scan, add: &mut dyn FnMut(Page) -> bool) -> Result {
-        let (started, mut scanned) = (leveret_host::now(), 0);
+        self.check_filter(&scan.filter)?;
+        let started = leveret_host::now();
+        let mut scanned = 0;
         loop {
             let page = self.finder.next_page(queue, &mut scan)?;
             let total = page.total;
