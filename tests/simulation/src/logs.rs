@@ -27,6 +27,8 @@ thread_local! {
     static MOVER_MOVES_MS: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
     /// The node and the group field of each replica that has received a snapshot.
     static FILLED: RefCell<BTreeSet<(usize, String)>> = const { RefCell::new(BTreeSet::new()) };
+    /// The fields of the lines about offsets that a node has dropped.
+    static DROPPED_OFFSETS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     /// How often each node has logged its own disk alarm.
     static DISK_ALARMS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
     static FIRST_MEMBER_MS: Cell<u64> = const { Cell::new(u64::MAX) };
@@ -69,6 +71,12 @@ fn record_disk_alarm(fields: &str) {
     if blocks || fields.contains(" disk=true") {
         DISK_ALARMS.with_borrow_mut(|alarms| *alarms.entry(node).or_default() += 1);
     }
+}
+
+/// Whether a node has dropped an offset of `reference`, because its stream was unavailable.
+pub(crate) fn has_dropped_offset(reference: &str) -> bool {
+    let field = format!("reference={reference:?}");
+    DROPPED_OFFSETS.with_borrow(|lines| lines.iter().any(|fields| fields.contains(&field)))
 }
 
 /// The number of replicas that have received at least one snapshot.
@@ -141,6 +149,9 @@ impl Subscriber for Logs {
                 clause.rsplit_once(' ')
             {
                 record_mover(&line.fields);
+            }
+            if clause == "dropped an offset of an unavailable stream" {
+                DROPPED_OFFSETS.with_borrow_mut(|lines| lines.push(line.fields.clone()));
             }
             if clause == "member of the cluster" {
                 record_member_start();

@@ -156,6 +156,7 @@ names! {
     /// A fault that voids a guarantee, so that one message or removal is not judged.
     Excuse, "excuse: ":
     AutomaticAck = "sent with an automatic ack on a connection that broke",
+    DroppedOffset = "an offset was stored while its stream was unavailable",
     LoneCopy = "removed or delivered by the old rules of a disk copy that runs alone",
     LostStorage = "lost with its storage",
     LostStorageRepeat = "repeated after its storage was lost",

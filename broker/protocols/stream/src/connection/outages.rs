@@ -19,6 +19,8 @@ use crate::timer::Timer;
 const TICK: Duration = Duration::from_millis(250);
 /// A stream has 8 s for an answer. RabbitMQ's clients give up a request after 10 s.
 pub(super) const TIMEOUT_TICKS: u32 = 32;
+/// The part of a reference that the log shows.
+const LOGGED_BYTES_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Outages {
@@ -28,6 +30,8 @@ pub(super) struct Outages {
     pub ended_publishers: BTreeSet<u8>,
     /// The publisher whose stream was last found available, and the time of that check.
     checked: Option<(u8, u64)>,
+    /// The connection has dropped an offset, and has logged that.
+    has_dropped_offset: bool,
 }
 
 impl Connection {
@@ -69,6 +73,14 @@ impl Connection {
     /// Stores an offset, unless its stream is unavailable. The node would have to keep it.
     pub(super) fn store_offset(&mut self, stream: &str, reference: &str, offset: u64) -> Result {
         if self.streams.is_unavailable(&self.client, stream) {
+            if !std::mem::replace(&mut self.outages.has_dropped_offset, true) {
+                tracing::info!(
+                    stream,
+                    reference = &reference[..reference.floor_char_boundary(LOGGED_BYTES_MAX)],
+                    "dropped an offset of an unavailable stream; its reader resumes at an earlier \
+                     one unless it stores another"
+                );
+            }
             return Err(Error::Routine(Code::STREAM_NOT_AVAILABLE));
         }
         Ok(store_offset(&mut self.client, stream, reference, offset)?)

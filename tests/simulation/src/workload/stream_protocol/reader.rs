@@ -6,7 +6,8 @@ use leveret_stream_codec::{Chunk, ClientFrame, OffsetSpec, Request, ServerFrame}
 
 use super::link::{Link, Result, parse};
 use super::{STREAM, publisher, require};
-use crate::checks::Check;
+use crate::checks::{Check, Excuse};
+use crate::logs::has_dropped_offset;
 use crate::workload::Context;
 
 /// The filter value that a filtered reader wants.
@@ -88,6 +89,7 @@ pub(super) async fn serve(mut link: Link) -> Result<()> {
     let (cx, mut next) = (&link.cx.clone(), 0);
     let reference = &format!("reader from {} ms", cx.now());
     let is_filtered = cx.one_in(3);
+    let mut previous = None;
     subscribe(&mut link, is_filtered).await?;
     while link.stays() {
         let until_ms = link.next_action_ms();
@@ -107,7 +109,11 @@ pub(super) async fn serve(mut link: Link) -> Result<()> {
                 stream: STREAM,
             })
             .await?;
-        require(cx, Check::StoredOffset, stored == Some(next), || {
+        // The outage can end between the two frames.
+        let is_right = stored == Some(next)
+            || Excuse::DroppedOffset.covers(stored == previous && has_dropped_offset(reference));
+        previous = stored;
+        require(cx, Check::StoredOffset, is_right, || {
             format!("'{reference}' has stored {next}, and reads {stored:?}")
         });
         cx.workload
