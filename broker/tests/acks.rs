@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use leveret_amqp_codec::method::{BasicAck, QueueDeclare};
 use leveret_amqp_codec::{Method, encode};
+use leveret_bytes::GroupId;
 use leveret_config::Config;
 use leveret_node::Node;
 use leveret_storage::disk::sim::{Fault, SimDisk};
@@ -79,7 +80,7 @@ fn a_confirm_covers_the_acks_before_it() {
     wire.open_channel(1);
     QUEUES.iter().for_each(|queue| wire.declare(1, queue));
     let group = |queue| node.topology().queue("/", queue).unwrap().group;
-    let groups: BTreeSet<u32> = QUEUES.into_iter().map(group).collect();
+    let groups: BTreeSet<GroupId> = QUEUES.into_iter().map(group).collect();
     assert!((3..QUEUES.len()).contains(&groups.len()), "{groups:?}");
     // The ack comes first, after one publish, or after so many that the read is submitted in parts.
     let small = publish(1, "f", b"before");

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_body_store::BodyStore;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location, NodeId, QueueId};
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_node::pending_reply::{PendingReply, Question};
 use leveret_queue::{
-    ConsumerSpec, DeadLetter, Delivery, EntryBuilder, Link, Location, NewMessage, Overflow,
-    QueueId, Replica, Seq, SessionId, Settings, Settle, SettleCause, SettledRange, Standing, Start,
-    Waiter,
+    ConsumerSpec, DeadLetter, Delivery, EntryBuilder, Link, NewMessage, Overflow, Replica, Seq,
+    SessionId, Settings, Settle, SettleCause, SettledRange, Standing, Start, Waiter,
 };
 use leveret_replication::leader::{
     ACKS_HELD_MS, DeleteStep, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
@@ -30,27 +30,27 @@ use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig, RecordKind};
 use parking_lot::Mutex;
 
-const QUEUE: QueueId = 5;
+const QUEUE: QueueId = QueueId(5);
 /// A queue with a single active consumer.
-const SINGLE: QueueId = 6;
+const SINGLE: QueueId = QueueId(6);
 /// A queue that expires when it is unused for [`EXPIRES_MS`].
-const EXPIRING: QueueId = 7;
+const EXPIRING: QueueId = QueueId(7);
 const EXPIRES_MS: u64 = 1000;
 /// A queue that holds one message and rejects more.
-const FULL: QueueId = 8;
+const FULL: QueueId = QueueId(8);
 /// An auto-delete queue.
-const SHORT_LIVED: QueueId = 9;
+const SHORT_LIVED: QueueId = QueueId(9);
 /// A queue that dead-letters its messages after [`TTL_MS`].
-const DELAY: QueueId = 10;
+const DELAY: QueueId = QueueId(10);
 const TTL_MS: u64 = 500;
 /// An auto-delete queue with a single active consumer.
-const SHORT_SINGLE: QueueId = 11;
-const STREAM: QueueId = 12;
+const SHORT_SINGLE: QueueId = QueueId(11);
+const STREAM: QueueId = QueueId(12);
 const NOW_MS: u64 = 1_000_000;
 /// The number of replies after which the clients of a busy group stop.
 const BUSY_TOLD: usize = 1000;
 
-fn session(node: u64, boot: u64) -> SessionId {
+fn session(node: NodeId, boot: u64) -> SessionId {
     SessionId { node, boot }
 }
 
@@ -76,11 +76,11 @@ struct World {
 }
 
 impl GroupHost for World {
-    fn is_link_clear(&self, _: u64) -> bool {
+    fn is_link_clear(&self, _: NodeId) -> bool {
         true
     }
 
-    fn propose(&self, _: GroupId, _: u64, payload: Bytes) {
+    fn propose(&self, _: GroupId, _: LastingTerm, payload: Bytes) {
         self.proposed.lock().push(payload);
     }
 
@@ -117,12 +117,12 @@ impl GroupHost for World {
         confirmations.is_some()
     }
 
-    fn may_hold_lease(&self, _: u64) -> bool {
+    fn may_hold_lease(&self, _: NodeId) -> bool {
         self.peers_have_lease.load(Ordering::Relaxed)
     }
 
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {
-        (of.node == 2).then(|| self.ahead_ms.load(Ordering::Relaxed))
+        (of.node == NodeId(2)).then(|| self.ahead_ms.load(Ordering::Relaxed))
     }
 
     fn timer(&self, _: GroupId, at_ms: u64) {
@@ -153,17 +153,17 @@ impl GroupHost for World {
         false
     }
 
-    fn round_trip(&self, _: u64) -> std::time::Duration {
+    fn round_trip(&self, _: NodeId) -> std::time::Duration {
         std::time::Duration::ZERO
     }
 
-    fn node_name(&self, node: u64) -> String {
+    fn node_name(&self, node: NodeId) -> String {
         format!("node {node}")
     }
 
     fn stepped_down(&self, _: GroupId) {}
 
-    fn pause_publishers(&self, _: u64, _: GroupId, _: QueueId, _: u8) {}
+    fn pause_publishers(&self, _: NodeId, _: GroupId, _: QueueId, _: u8) {}
 
     fn applied(&self, _: GroupId, _: u64, _: &Bytes, _: u64) {}
 }
@@ -182,14 +182,11 @@ impl Group {
             ..JournalConfig::new(Path::new("data"))
         };
         let disk = Arc::new(SimDisk::new());
-        let (journal, _) = Journal::open_manual(
-            config,
-            disk,
-            Box::new(|_| ()),
-            leveret_storage::Location::ZERO,
-            &mut |_| Ok(()),
-        )
-        .expect("an empty journal");
+        let (journal, _) =
+            Journal::open_manual(config, disk, Box::new(|_| ()), Location::ZERO, &mut |_| {
+                Ok(())
+            })
+            .expect("an empty journal");
         let world = Arc::new(World::default());
         let bodies = BodyStore::new(
             journal.clone(),
@@ -200,13 +197,19 @@ impl Group {
         );
         let surroundings = world.clone() as Arc<dyn GroupHost>;
         let replica = Replica::new();
-        let group = ReplicatedGroup::new(256, 1, replica, Arc::new(bodies), surroundings);
+        let group = ReplicatedGroup::new(
+            GroupId(256),
+            NodeId(1),
+            replica,
+            Arc::new(bodies),
+            surroundings,
+        );
         Group {
             group: Arc::new(group),
             world,
             leader: Leader {
-                node: 1,
-                term: 0,
+                node: NodeId(1),
+                term: LastingTerm(0),
                 era: 0,
             },
             index: Mutex::new(0),
@@ -214,19 +217,19 @@ impl Group {
     }
 
     /// Leads on node 1, and waits for these nodes to reattach.
-    fn leading(nodes: &[u64]) -> Group {
+    fn leading(nodes: &[NodeId]) -> Group {
         let mut group = Group::new();
         group.leads(nodes);
         group
     }
 
     /// Leads in the next term, from the replica's state.
-    fn leads(&mut self, nodes: &[u64]) {
+    fn leads(&mut self, nodes: &[NodeId]) {
         self.leads_with(|_| nodes.iter().copied().collect());
     }
 
     /// Also leads in the next term; `up` reports which nodes are up.
-    fn leads_with(&mut self, up: impl FnOnce(&Arc<ReplicatedGroup>) -> BTreeSet<u64>) {
+    fn leads_with(&mut self, up: impl FnOnce(&Arc<ReplicatedGroup>) -> BTreeSet<NodeId>) {
         let durable = Settings {
             durable: true,
             ..Settings::default()
@@ -263,7 +266,7 @@ impl Group {
         };
         self.group.step_down();
         let beginning = LeaderInit {
-            term: self.leader.term + 1,
+            term: LastingTerm(self.leader.term.0 + 1),
             queues: vec![
                 (QUEUE, durable),
                 (SINGLE, single),
@@ -276,8 +279,8 @@ impl Group {
             ],
             metadata: 100,
             formed: 0,
-            lives: vec![session(1, 1), session(2, 1)],
-            up: vec![session(1, 1), session(2, 1)],
+            lives: vec![session(NodeId(1), 1), session(NodeId(2), 1)],
+            up: vec![session(NodeId(1), 1), session(NodeId(2), 1)],
             end: Location(0),
             now_ms: NOW_MS,
         };
@@ -315,13 +318,13 @@ impl Group {
             let stored = journal.append(
                 RecordKind::Entry,
                 0,
-                256,
+                GroupId(256),
                 at.1,
-                at.0,
+                at.0.0,
                 payload.clone(),
                 false,
             );
-            let location = Location(stored.expect("room in the journal").to_u64());
+            let location = stored.expect("room in the journal");
             let applied = self
                 .group
                 .apply(at, &payload, location, Location(0), NOW_MS);
@@ -519,8 +522,8 @@ fn counts() -> ToLeader {
 
 /// A leader to which one session has attached.
 fn claimed() -> (Group, SessionId) {
-    let group = Group::leading(&[2]);
-    let session = session(2, 1);
+    let group = Group::leading(&[NodeId(2)]);
+    let session = session(NodeId(2), 1);
     group.claims(session, 0, Vec::new());
     group.commit();
     (group, session)
@@ -532,7 +535,7 @@ fn leader_with_lagging_metadata_does_not_serve_a_removed_queue() {
     let (mut group, session) = claimed();
     group.group.remove(EXPIRING, NOW_MS);
     group.commit();
-    group.leads(&[2]);
+    group.leads(&[NodeId(2)]);
     group.claims(session, 0, Vec::new());
     let (request, queue, touch) = (1, EXPIRING, true);
     let declare = ToLeader::Counts {
@@ -831,12 +834,12 @@ fn many_settles_do_not_wait() {
 /// Otherwise its consumer would hold its deliveries until the next leader change.
 #[test]
 fn requests_of_an_ended_process_are_dropped() {
-    let group = Group::leading(&[1, 2]);
-    let (dead, alive) = (session(2, 1), session(1, 1));
+    let group = Group::leading(&[1, 2].map(NodeId));
+    let (dead, alive) = (session(NodeId(2), 1), session(NodeId(1), 1));
     group.claims(dead, 0, Vec::new());
     let (request, attach) = (1, consumer(7));
     group.hears(dead, attach_request(request, attach));
-    group.group.node_up(session(2, 2), NOW_MS);
+    group.group.node_up(session(NodeId(2), 2), NOW_MS);
     group.claims(alive, 0, Vec::new());
     group.hears(alive, attach_request(request, attach));
     group.publishes(alive, 1);
@@ -848,22 +851,22 @@ fn requests_of_an_ended_process_are_dropped() {
 /// The old sequence numbers are forgotten, so an applied batch would count as new.
 #[test]
 fn batches_of_an_earlier_boot_are_ignored() {
-    let group = Group::leading(&[1, 2]);
-    let (dead, alive) = (session(2, 1), session(1, 1));
+    let group = Group::leading(&[1, 2].map(NodeId));
+    let (dead, alive) = (session(NodeId(2), 1), session(NodeId(1), 1));
     group.claims(alive, 0, Vec::new());
     group.claims(dead, 0, Vec::new());
     group.publishes(dead, 1);
     group.commit();
     assert_eq!(group.messages(), 1);
-    group.group.node_up(session(2, 2), NOW_MS);
+    group.group.node_up(session(NodeId(2), 2), NOW_MS);
     group.commit();
     group.claims(dead, 1, Vec::new());
     group.publishes(dead, 1);
     group.commit();
     assert_eq!(group.messages(), 1);
     // The new boot's first batch is a different batch.
-    group.claims(session(2, 2), 0, Vec::new());
-    group.publishes(session(2, 2), 1);
+    group.claims(session(NodeId(2), 2), 0, Vec::new());
+    group.publishes(session(NodeId(2), 2), 1);
     group.commit();
     assert_eq!(group.messages(), 2);
 }
@@ -871,8 +874,8 @@ fn batches_of_an_earlier_boot_are_ignored() {
 /// Otherwise the first consumer's removal would activate the second, which would get the backlog.
 #[test]
 fn consumers_removed_together_get_no_deliveries() {
-    let group = Group::leading(&[1, 2]);
-    let (publisher, again) = (session(1, 1), session(2, 1));
+    let group = Group::leading(&[1, 2].map(NodeId));
+    let (publisher, again) = (session(NodeId(1), 1), session(NodeId(2), 1));
     group.claims(publisher, 0, Vec::new());
     group.claims(again, 0, Vec::new());
     let closed = |key| Attach {
@@ -888,14 +891,14 @@ fn consumers_removed_together_get_no_deliveries() {
     group.publishes_to(SINGLE, publisher, 1);
     group.commit();
     assert_eq!(group.delivered(), []);
-    group.group.node_down(2, NOW_MS);
+    group.group.node_down(NodeId(2), NOW_MS);
     assert_eq!(group.delivered(), []);
 }
 
 /// A leader on node 1 whose first message is held by a consumer on node 2, and node 1's session.
 fn with_message_held_on_node_2() -> (Group, SessionId) {
-    let group = Group::leading(&[1, 2]);
-    let (own, holder) = (session(1, 1), session(2, 1));
+    let group = Group::leading(&[1, 2].map(NodeId));
+    let (own, holder) = (session(NodeId(1), 1), session(NodeId(2), 1));
     group.claims(own, 0, Vec::new());
     group.claims(holder, 0, Vec::new());
     group.consumes(holder, 7, QUEUE);
@@ -924,7 +927,7 @@ fn lease_probe_is_answered_only_under_the_leader_lease() {
 #[test]
 fn suspect_keeps_its_messages_and_no_new_consumer_overtakes_them() {
     let (group, own) = with_message_held_on_node_2();
-    group.group.suspend_node(2, NOW_MS);
+    group.group.suspend_node(NodeId(2), NOW_MS);
     group.publishes(own, 1);
     group.consumes(own, 8, QUEUE);
     assert_eq!((group.delivered(), group.last_number(own)), (vec![], 1));
@@ -936,7 +939,7 @@ fn suspect_keeps_its_messages_and_no_new_consumer_overtakes_them() {
 fn new_leader_holds_back_only_the_queues_in_which_a_suspect_may_hold_messages() {
     let (mut group, own) = with_message_held_on_node_2();
     group.world.peers_have_lease.store(true, Ordering::Relaxed);
-    group.leads(&[1]);
+    group.leads(&[NodeId(1)]);
     group.claims(own, 0, Vec::new());
     let (request, queue) = (1, QUEUE);
     group.hears(own, ToLeader::Purge { request, queue });
@@ -952,8 +955,8 @@ fn new_leader_holds_back_only_the_queues_in_which_a_suspect_may_hold_messages() 
 /// Otherwise the session would receive a message that its own pending batch then settles.
 #[test]
 fn late_reattach_gets_no_delivery_before_its_settles_apply() {
-    let group = Group::leading(&[1]);
-    let (publisher, late) = (session(1, 1), session(2, 1));
+    let group = Group::leading(&[NodeId(1)]);
+    let (publisher, late) = (session(NodeId(1), 1), session(NodeId(2), 1));
     group.claims(publisher, 0, Vec::new());
     group.publishes(publisher, 1);
     group.publishes(publisher, 2);
@@ -990,7 +993,7 @@ impl Transport for Line {
         self.send(to, group, from, msg);
     }
 
-    fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
+    fn lease_period(&self, _: NodeId) -> Option<LeasePeriod> {
         None
     }
 
@@ -1036,7 +1039,7 @@ fn consuming(
     no_ack: bool,
 ) -> (GroupSession, Arc<Line>, Arc<PendingReply>) {
     let line = Arc::new(Line::default());
-    let consumes = GroupSession::new(id, 256, line.clone() as Arc<dyn Transport>);
+    let consumes = GroupSession::new(id, GroupId(256), line.clone() as Arc<dyn Transport>);
     consumes.set_leader(Some(group.leader));
     let spec = ConsumerSpec {
         no_ack,
@@ -1051,8 +1054,8 @@ fn consuming(
 /// A message that is settled when it is sent would be lost with the link or the leader.
 #[test]
 fn no_ack_delivery_is_kept_until_it_arrives() {
-    let group = Group::leading(&[1, 2]);
-    let (publisher, id) = (session(1, 1), session(2, 1));
+    let group = Group::leading(&[1, 2].map(NodeId));
+    let (publisher, id) = (session(NodeId(1), 1), session(NodeId(2), 1));
     group.claims(publisher, 0, Vec::new());
     let client = Arc::new(Client::default());
     let (consumes, line, _ticket) = consuming(&group, id, &client, true);
@@ -1197,7 +1200,7 @@ fn reads_share_a_confirmation_that_began_after_them_and_delay_no_delivery() {
 fn confirmation_of_an_earlier_era_answers_no_read() {
     let (mut group, session) = Group::with_followers();
     let earlier = group.leader;
-    group.leads(&[2]);
+    group.leads(&[NodeId(2)]);
     group.claims(session, 0, Vec::new());
     group.commit();
     group.take_replies();
@@ -1226,7 +1229,7 @@ fn held_delivery_is_not_sent_to_a_lost_node() {
     group.world.lacks_lease.store(true, Ordering::Relaxed);
     group.publishes(silent, 1);
     group.commit();
-    group.group.node_down(2, NOW_MS);
+    group.group.node_down(NodeId(2), NOW_MS);
     group.world.lacks_lease.store(false, Ordering::Relaxed);
     group.group.retry_blocked_actions();
     assert_eq!(group.delivered(), []);
@@ -1260,7 +1263,7 @@ fn requests_for_an_expired_queue_wait_for_its_delete() {
 fn next_leader_does_not_serve_an_unused_queue_whose_delete_is_in_flight() {
     for queue in [EXPIRING, SHORT_LIVED] {
         let (mut group, client) = claimed();
-        let other = session(1, 1);
+        let other = session(NodeId(1), 1);
         group.claims(other, 0, Vec::new());
         if queue == EXPIRING {
             group.group.tick(NOW_MS + EXPIRES_MS);
@@ -1278,7 +1281,7 @@ fn next_leader_does_not_serve_an_unused_queue_whose_delete_is_in_flight() {
         group.commit();
         assert_eq!(next_step(&group), DeleteStep::Propose);
 
-        group.leads(&[2]);
+        group.leads(&[NodeId(2)]);
         group.claims(client, 0, Vec::new());
         let declare = ToLeader::Counts {
             request: 1,
@@ -1297,7 +1300,7 @@ fn next_leader_does_not_serve_an_unused_queue_whose_delete_is_in_flight() {
 #[test]
 fn restarted_expiry_keeps_a_queue_for_one_more_period() {
     let (group, _) = claimed();
-    group.claims(session(1, 1), 0, Vec::new());
+    group.claims(session(NodeId(1), 1), 0, Vec::new());
     for (periods, step) in [(1, DeleteStep::Keep), (2, DeleteStep::AwaitCommit)] {
         let now_ms = NOW_MS + periods * EXPIRES_MS;
         group.group.tick(now_ms);
@@ -1314,7 +1317,7 @@ fn restarted_expiry_keeps_a_queue_for_one_more_period() {
 #[test]
 fn delete_of_an_ending_queue_can_be_given_up() {
     let (group, _) = claimed();
-    group.claims(session(1, 1), 0, Vec::new());
+    group.claims(session(NodeId(1), 1), 0, Vec::new());
     let ending = Settings {
         expires_ms: Some(0),
         ..Settings::default()
@@ -1330,12 +1333,12 @@ fn delete_of_an_ending_queue_can_be_given_up() {
 fn next_leader_makes_no_dead_letter_in_a_queue_that_is_being_deleted() {
     for is_deleted in [false, true] {
         let (mut group, client) = claimed();
-        group.claims(session(1, 1), 0, Vec::new());
+        group.claims(session(NodeId(1), 1), 0, Vec::new());
         if is_deleted {
             group.hears(client, delete(DELAY, false));
             group.commit();
         }
-        group.leads(&[2]);
+        group.leads(&[NodeId(2)]);
         group.claims(client, 0, Vec::new());
         group.publishes_to(DELAY, client, 1);
         group.commit();
@@ -1403,7 +1406,7 @@ fn refused_batches(group: &Group) -> Vec<u64> {
 fn publishes_are_refused_during_and_after_a_conditional_delete() {
     for if_empty in [true, false] {
         let (mut group, deletes) = claimed();
-        let publisher = session(1, 1);
+        let publisher = session(NodeId(1), 1);
         group.claims(publisher, 0, Vec::new());
         group.hears(deletes, delete(QUEUE, if_empty));
         group.publishes(publisher, 1);
@@ -1425,7 +1428,7 @@ fn publishes_are_refused_during_and_after_a_conditional_delete() {
         group.commit();
         assert_eq!(refused_batches(&group), [3]);
         group.leads(&[]);
-        let late = session(3, 1);
+        let late = session(NodeId(3), 1);
         group.claims(late, 0, Vec::new());
         group.publishes(late, 1);
         group.commit();
@@ -1441,7 +1444,7 @@ fn publish_that_meets_an_unconditional_delete_is_confirmed() {
     group.publishes(publisher, 1);
     group.commit();
     group.leads(&[]);
-    let late = session(3, 1);
+    let late = session(NodeId(3), 1);
     group.claims(late, 0, Vec::new());
     group.publishes(late, 1);
     group.commit();
@@ -1455,7 +1458,7 @@ fn publish_that_meets_an_unconditional_delete_is_confirmed() {
 /// Otherwise the old leader's delete would remove messages that the new leader confirmed.
 #[test]
 fn the_next_leader_knows_that_a_queue_is_being_deleted() {
-    let (publisher, consumer) = (session(1, 1), session(2, 1));
+    let (publisher, consumer) = (session(NodeId(1), 1), session(NodeId(2), 1));
     for (if_empty, is_from_checkpoint) in [(true, false), (false, false), (true, true)] {
         let (mut group, deletes) = claimed();
         group.claims(publisher, 0, Vec::new());
@@ -1494,7 +1497,7 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
 #[test]
 fn next_leader_ignores_an_uncommitted_delete() {
     let (mut group, deletes) = claimed();
-    group.claims(session(1, 1), 0, Vec::new());
+    group.claims(session(NodeId(1), 1), 0, Vec::new());
     group.hears(deletes, delete(QUEUE, true));
     group.world.proposed.lock().clear();
     group.leads(&[]);
@@ -1508,7 +1511,7 @@ fn next_leader_ignores_an_uncommitted_delete() {
 #[test]
 fn queue_with_a_message_in_flight_is_not_empty() {
     let (group, deletes) = claimed();
-    let publisher = session(1, 1);
+    let publisher = session(NodeId(1), 1);
     group.claims(publisher, 0, Vec::new());
     group.publishes(publisher, 1);
     group.hears(deletes, delete(QUEUE, true));
@@ -1522,7 +1525,7 @@ fn queue_with_a_message_in_flight_is_not_empty() {
 #[test]
 fn no_consumer_attaches_during_a_delete_if_unused() {
     let (group, deletes) = claimed();
-    let other = session(1, 1);
+    let other = session(NodeId(1), 1);
     group.claims(other, 0, Vec::new());
     group.publishes(other, 1);
     group.commit();
@@ -1549,10 +1552,10 @@ fn node_lost_during_leader_start_is_not_awaited() {
     let mut group = Group::new();
     let mut lost = None;
     group.leads_with(|group| {
-        let up = [2].into();
+        let up = [2].map(NodeId).into();
         let (group, (told, waits)) = (Arc::clone(group), mpsc::channel());
         lost = Some(std::thread::spawn(move || {
-            group.stop_awaiting(2, NOW_MS);
+            group.stop_awaiting(NodeId(2), NOW_MS);
             let _ = told.send(());
         }));
         // This call ends only if it does not wait for the leader's start.
@@ -1568,8 +1571,8 @@ fn node_lost_during_leader_start_is_not_awaited() {
 /// announcement.
 #[test]
 fn a_consumer_gets_nothing_before_it_is_attached() {
-    let group = Group::leading(&[1, 2]);
-    let (publisher, id) = (session(1, 1), session(2, 1));
+    let group = Group::leading(&[1, 2].map(NodeId));
+    let (publisher, id) = (session(NodeId(1), 1), session(NodeId(2), 1));
     group.claims(publisher, 0, Vec::new());
     let client = Arc::new(Client::default());
     let (consumes, _line, _ticket) = consuming(&group, id, &client, false);
@@ -1597,8 +1600,8 @@ fn a_consumer_gets_nothing_before_it_is_attached() {
 /// The new leader reports the commits of the old one, with exactly the refusals that they had.
 #[test]
 fn refusals_survive_a_leader_change() {
-    let mut group = Group::leading(&[2]);
-    let session = session(2, 1);
+    let mut group = Group::leading(&[NodeId(2)]);
+    let session = session(NodeId(2), 1);
     group.claims(session, 0, Vec::new());
     for number in 1..=3 {
         group.publishes_to(FULL, session, number);
@@ -1624,7 +1627,7 @@ fn refusals_survive_a_leader_change() {
     let (request, queue) = (1, FULL);
     group.hears(session, ToLeader::Purge { request, queue });
     group.commit();
-    group.leads(&[2]);
+    group.leads(&[NodeId(2)]);
     group.claims(session, 3, Vec::new());
     for number in 1..=3 {
         group.publishes_to(FULL, session, number);
@@ -1634,7 +1637,7 @@ fn refusals_survive_a_leader_change() {
     // A follower that installed a snapshot does not know the refusals, so it confirms nothing.
     let replica = Replica::clone(&group.group.pin_replica());
     group.group.replace(replica);
-    group.leads(&[2]);
+    group.leads(&[NodeId(2)]);
     group.claims(session, 3, Vec::new());
     for number in 1..=3 {
         group.publishes_to(FULL, session, number);
@@ -1653,8 +1656,8 @@ struct Publisher {
 
 impl Publisher {
     fn new(group: &Group) -> Publisher {
-        let (id, line) = (session(2, 1), Arc::new(Line::default()));
-        let session = GroupSession::new(id, 256, line.clone() as Arc<dyn Transport>);
+        let (id, line) = (session(NodeId(2), 1), Arc::new(Line::default()));
+        let session = GroupSession::new(id, GroupId(256), line.clone() as Arc<dyn Transport>);
         session.set_leader(Some(group.leader));
         Publisher { id, session, line }
     }
@@ -1684,7 +1687,7 @@ impl Publisher {
 /// Refusals must outlast the link on which the batch arrived.
 #[test]
 fn publish_refused_during_a_reattach_is_not_confirmed() {
-    let group = Group::leading(&[2]);
+    let group = Group::leading(&[NodeId(2)]);
     let publisher = Publisher::new(&group);
     let [_, refused] = [(); 2].map(|()| publisher.publishes(FULL));
     group.hears_all(publisher.id, &publisher.line);
@@ -1703,7 +1706,7 @@ fn publish_refused_during_a_reattach_is_not_confirmed() {
 /// confirm the refused batch.
 #[test]
 fn publish_is_not_confirmed_when_its_refusal_is_lost() {
-    let group = Group::leading(&[2]);
+    let group = Group::leading(&[NodeId(2)]);
     let publisher = Publisher::new(&group);
     let [_, refused] = [(); 2].map(|()| publisher.publishes(FULL));
     group.hears_all(publisher.id, &publisher.line);
@@ -1720,8 +1723,8 @@ fn publish_is_not_confirmed_when_its_refusal_is_lost() {
 
 #[test]
 fn session_with_two_consumers_receives_in_queue_order() {
-    let group = Group::leading(&[2, 3]);
-    let (one, other) = (session(2, 1), session(3, 1));
+    let group = Group::leading(&[2, 3].map(NodeId));
+    let (one, other) = (session(NodeId(2), 1), session(NodeId(3), 1));
     for of in [one, other] {
         group.claims(of, 0, Vec::new());
     }
@@ -1742,8 +1745,8 @@ fn session_with_two_consumers_receives_in_queue_order() {
 /// The first consumer with credit must not receive the whole backlog.
 #[test]
 fn consumers_that_are_asked_for_credit_share_the_backlog() {
-    let group = Group::leading(&[2, 3, 4]);
-    let workers = [2, 3, 4].map(|node| session(node, 1));
+    let group = Group::leading(&[2, 3, 4].map(NodeId));
+    let workers = [2, 3, 4].map(|node| session(NodeId(node), 1));
     for worker in workers {
         group.claims(worker, 0, Vec::new());
     }
@@ -1768,15 +1771,15 @@ fn consumers_that_are_asked_for_credit_share_the_backlog() {
     let [first, second, third] = workers;
     group.publishes_many(6, QUEUE, first, 1);
     group.commit();
-    assert_eq!(gets((first, 8)), [(2, 1), (2, 2)]);
-    assert_eq!(gets((second, 8)), [(3, 3), (3, 4)]);
-    assert_eq!(gets((third, 8)), [(4, 5), (4, 6)]);
+    assert_eq!(gets((first, 8)), [(NodeId(2), 1), (NodeId(2), 2)]);
+    assert_eq!(gets((second, 8)), [(NodeId(3), 3), (NodeId(3), 4)]);
+    assert_eq!(gets((third, 8)), [(NodeId(4), 5), (NodeId(4), 6)]);
     // The share of a consumer without credit goes to the others.
     group.publishes_many(3, QUEUE, first, 2);
     group.commit();
     assert_eq!(gets((first, 0)), []);
-    assert_eq!(gets((second, 8)), [(3, 7), (3, 8)]);
-    assert_eq!(gets((third, 8)), [(4, 9)]);
+    assert_eq!(gets((second, 8)), [(NodeId(3), 7), (NodeId(3), 8)]);
+    assert_eq!(gets((third, 8)), [(NodeId(4), 9)]);
 }
 
 #[test]
@@ -1797,13 +1800,13 @@ fn session_forgets_the_gets_of_a_deleted_queue() {
 /// The node's clients are still connected, and must keep their queues.
 #[test]
 fn consumers_of_an_unreachable_node_count_until_it_is_down() {
-    let group = Group::leading(&[1, 2]);
-    let (alive, silent) = (session(1, 1), session(2, 1));
+    let group = Group::leading(&[1, 2].map(NodeId));
+    let (alive, silent) = (session(NodeId(1), 1), session(NodeId(2), 1));
     group.claims(alive, 0, Vec::new());
     group.claims(silent, 0, Vec::new());
     group.consumes(silent, 7, SHORT_LIVED);
     group.consumes(silent, 8, EXPIRING);
-    group.group.node_down(2, NOW_MS);
+    group.group.node_down(NodeId(2), NOW_MS);
     group.group.tick(NOW_MS + EXPIRES_MS);
     assert!(group.deleted().is_empty());
     // Other queues are not affected.
@@ -1818,9 +1821,9 @@ fn consumers_of_an_unreachable_node_count_until_it_is_down() {
 fn returning_node_keeps_only_the_consumers_that_it_reattaches() {
     for is_consumed in [true, false] {
         let (group, back) = claimed();
-        group.claims(session(1, 1), 0, Vec::new());
+        group.claims(session(NodeId(1), 1), 0, Vec::new());
         group.consumes(back, 7, SHORT_LIVED);
-        group.group.node_down(2, NOW_MS);
+        group.group.node_down(NodeId(2), NOW_MS);
         let attach = Attach {
             queue: SHORT_LIVED,
             ..consumer(7)
@@ -1838,12 +1841,12 @@ fn returning_node_keeps_only_the_consumers_that_it_reattaches() {
 /// A new leader does not know the consumers of an unreachable node.
 #[test]
 fn new_leader_deletes_no_queue_that_an_unreachable_node_may_consume() {
-    let mut group = Group::leading(&[1, 2]);
-    let (alive, silent) = (session(1, 1), session(2, 1));
+    let mut group = Group::leading(&[1, 2].map(NodeId));
+    let (alive, silent) = (session(NodeId(1), 1), session(NodeId(2), 1));
     group.claims(alive, 0, Vec::new());
     group.claims(silent, 0, Vec::new());
     group.consumes(silent, 7, SHORT_LIVED);
-    group.leads(&[1]);
+    group.leads(&[NodeId(1)]);
     group.claims(alive, 0, Vec::new());
     assert!(group.deleted().is_empty());
     group.hears(alive, delete(QUEUE, false));
@@ -1858,8 +1861,8 @@ fn new_leader_deletes_no_queue_that_an_unreachable_node_may_consume() {
 /// The consumer stays the active one, and its auto-delete queues stay.
 #[test]
 fn reattach_over_a_new_link_keeps_the_consumers() {
-    let mut group = Group::leading(&[1, 2]);
-    let (holder, next) = (session(2, 1), session(1, 1));
+    let mut group = Group::leading(&[1, 2].map(NodeId));
+    let (holder, next) = (session(NodeId(2), 1), session(NodeId(1), 1));
     group.claims(holder, 0, Vec::new());
     group.claims(next, 0, Vec::new());
     group.consumes(holder, 7, SINGLE);
@@ -1882,8 +1885,8 @@ fn reattach_over_a_new_link_keeps_the_consumers() {
     };
     let of_holder = [(7, SINGLE), (9, SHORT_LIVED)];
     group.claims(holder, 0, claims(&of_holder));
-    if group.group.leader_term() == 0 {
-        group.leads(&[1, 2]);
+    if group.group.leader_term() == LastingTerm(0) {
+        group.leads(&[1, 2].map(NodeId));
         group.claims(next, 0, claims(&[(8, SINGLE)]));
         group.claims(holder, 0, claims(&of_holder));
     }
@@ -1896,9 +1899,9 @@ fn reattach_over_a_new_link_keeps_the_consumers() {
 /// The consumer attached to the old leader, whose reply was lost. The queue must keep its messages.
 #[test]
 fn queue_with_a_pending_consume_is_not_unused() {
-    let mut group = Group::leading(&[2]);
-    let (id, line) = (session(2, 1), Arc::new(Line::default()));
-    let consumes = GroupSession::new(id, 256, line.clone() as Arc<dyn Transport>);
+    let mut group = Group::leading(&[NodeId(2)]);
+    let (id, line) = (session(NodeId(2), 1), Arc::new(Line::default()));
+    let consumes = GroupSession::new(id, GroupId(256), line.clone() as Arc<dyn Transport>);
     let spec = ConsumerSpec::new(Arc::new(()), 1);
     let ticket = PendingReply::new(Question::Attach, Arc::default());
     consumes.attach(SHORT_LIVED, spec, false, &ticket);
@@ -1912,7 +1915,7 @@ fn queue_with_a_pending_consume_is_not_unused() {
         }
         group.commit();
         assert!(group.group.pin_replica().was_used(SHORT_LIVED));
-        group.leads(&[2]);
+        group.leads(&[NodeId(2)]);
     }
 }
 
@@ -1920,7 +1923,7 @@ fn queue_with_a_pending_consume_is_not_unused() {
 #[test]
 fn no_queue_is_unused_without_a_leader_lease() {
     let (group, consumes) = claimed();
-    group.claims(session(1, 1), 0, Vec::new());
+    group.claims(session(NodeId(1), 1), 0, Vec::new());
     group.consumes(consumes, 7, SHORT_LIVED);
     group.world.lacks_lease.store(true, Ordering::Relaxed);
     group.hears(consumes, ToLeader::Release { key: 7 });
@@ -1983,8 +1986,8 @@ fn get_expires_a_large_backlog_in_slices() {
 /// A peer that cannot decode the reattach would close the connection at every attempt.
 #[test]
 fn single_active_consumer_by_policy_can_reattach() {
-    let group = Group::leading(&[2]);
-    let (id, client) = (session(2, 1), Arc::new(Client::default()));
+    let group = Group::leading(&[NodeId(2)]);
+    let (id, client) = (session(NodeId(2), 1), Arc::new(Client::default()));
     let (consumes, line, _ticket) = consuming(&group, id, &client, false);
     let claims = |single_active_consumer| {
         let settings = Settings {
@@ -2016,13 +2019,13 @@ fn single_active_consumer_by_policy_can_reattach() {
 /// Otherwise the consumer would report itself as active to the next leader.
 #[test]
 fn deactivated_single_active_consumer_is_notified() {
-    let group = Group::leading(&[1, 2]);
-    let (next, back) = (session(1, 1), session(2, 1));
+    let group = Group::leading(&[1, 2].map(NodeId));
+    let (next, back) = (session(NodeId(1), 1), session(NodeId(2), 1));
     group.claims(next, 0, Vec::new());
     group.claims(back, 0, Vec::new());
     group.consumes(back, 7, SINGLE);
     group.consumes(next, 8, SINGLE);
-    group.group.node_down(2, NOW_MS);
+    group.group.node_down(NodeId(2), NOW_MS);
     group.world.told.lock().clear();
     let attach = Attach {
         queue: SINGLE,
@@ -2069,11 +2072,8 @@ fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
         group.group.store().journal(),
         leveret_storage::RecordKind::Entry,
     );
-    let at = journal.append(kind, 0, 256, 0, 0, payload.clone(), false);
-    let (at, entry) = (
-        Location(at.expect("appended").to_u64()),
-        (group.leader.term, 100),
-    );
+    let at = journal.append(kind, 0, GroupId(256), 0, 0, payload.clone(), false);
+    let (at, entry) = (Location(at.expect("appended").0), (group.leader.term, 100));
     *group.index.lock() = 100;
     let applied = group.group.apply(entry, &payload, at, Location(0), NOW_MS);
     applied.expect("a well-formed entry");
@@ -2087,7 +2087,7 @@ fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
     group.commit();
     assert_eq!(group.delivered().len() as u64, COUNT);
 
-    group.leads(&[2]);
+    group.leads(&[NodeId(2)]);
     let held = Vec::from_iter(1..=COUNT / 2);
     let claims = vec![Claim {
         attach: attach(),

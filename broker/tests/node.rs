@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use leveret_amqp_codec::Method;
 use leveret_amqp_codec::method::{BasicAck, BasicReject, QueueDeclare, TxCommit, TxSelect};
 use leveret_body_store::BodyStore;
+use leveret_bytes::{Location, NodeId, QueueId};
 use leveret_config::Limit;
 use leveret_node::{Node, Submission};
 use leveret_queue::entry::EntryReader;
-use leveret_queue::{EntryBuf, EntryBuilder, Location, Message, NewMessage, Store};
+use leveret_queue::{EntryBuf, EntryBuilder, Message, NewMessage, Store};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::disk::{DirLock, Disk, DiskFile, Space};
 use leveret_storage::{Journal, JournalConfig, SyncPolicy};
@@ -38,10 +39,10 @@ fn visible_queue_accepts_messages() {
         scope.spawn(|| {
             for name in names {
                 let group = &node.queues().groups()
-                    [node.queues().choose_group("/", &name, true, false) as usize - 1];
+                    [node.queues().choose_group("/", &name, true, false).0 as usize - 1];
                 let takes = loop {
                     if let Some(queue) = node.topology().queue("/", &name) {
-                        break group.view(queue.id.0).is_some();
+                        break group.view(queue.id).is_some();
                     }
                     std::hint::spin_loop();
                 };
@@ -141,7 +142,7 @@ fn basic_get_skips_a_large_expired_backlog() {
     };
     let mut entry = EntryBuilder::default();
     for _ in 0..20_000 {
-        entry.enqueue(&[queue.id.0], &expired, false);
+        entry.enqueue(&[queue.id], &expired, false);
     }
     let mut groups = node.queues().groups().iter();
     let group = groups.find(|group| group.id() == queue.group).unwrap();
@@ -271,7 +272,7 @@ fn message(bytes: usize) -> Message {
         priority: 0,
         time_ms: 0,
     };
-    entry.enqueue(&[1], &new, false);
+    entry.enqueue(&[QueueId(1)], &new, false);
     let entry = EntryBuf::shared(entry.finish(None).to_bytes());
     let reader = EntryReader::new(&entry).unwrap();
     let op = reader.ops().next().unwrap().unwrap();
@@ -288,7 +289,7 @@ fn pages_wait_for_room_on_a_full_disk() {
             sync,
             ..JournalConfig::new(Path::new(dir))
         };
-        let start = leveret_storage::Location::ZERO;
+        let start = Location::ZERO;
         let disk = Arc::new(disk.clone());
         let opened = Journal::open_manual(config, disk, Box::new(|_| ()), start, &mut |_| Ok(()));
         opened.unwrap().0
@@ -305,7 +306,7 @@ fn pages_wait_for_room_on_a_full_disk() {
     );
     let message = message(1000);
     let page = |seq| {
-        let at = bodies.page_out(1, seq, &message);
+        let at = bodies.page_out(QueueId(1), seq, &message);
         pager.step(true);
         at
     };
@@ -323,7 +324,7 @@ fn pages_wait_for_room_on_a_full_disk() {
     }
     for (seq, at) in paged {
         let mut found = Vec::new();
-        bodies.read(1, seq, 1, at, 1, &mut found).unwrap();
+        bodies.read(QueueId(1), seq, 1, at, 1, &mut found).unwrap();
         assert_eq!(found.len(), 1);
     }
 }
@@ -521,7 +522,7 @@ fn stalled_disk_delays_no_alarm() {
                 .set_memory_high_watermark(Limit::Relative(0.0))
         });
         until(&|| node.alarms().memory());
-        scope.spawn(|| node.base().set_peer_alarms(2, false, true));
+        scope.spawn(|| node.base().set_peer_alarms(NodeId(2), false, true));
         until(&|| node.alarms().others().len() == 1);
         drop(hangs);
     });

@@ -11,6 +11,7 @@ use leveret_amqp_codec::Method;
 use leveret_amqp_codec::method::{
     BasicAck, ChannelOpen, ConfirmSelect, QueueDeclare, TxCommit, TxRollback, TxSelect,
 };
+use leveret_bytes::GroupId;
 use leveret_config::Config;
 use leveret_node::Node;
 use leveret_storage::disk::sim::{Fault, SimDisk};
@@ -274,7 +275,7 @@ fn cut_at_every_operation(bytes: usize, seed_count: u64) {
     );
     let operations = disk.operations() - before;
     assert!(operations > 30, "{operations}");
-    let groups: BTreeSet<u32> = QUEUES
+    let groups: BTreeSet<GroupId> = QUEUES
         .iter()
         .map(|queue| node.topology().queue("/", queue).unwrap().group)
         .collect();

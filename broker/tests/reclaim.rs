@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use leveret_amqp_codec::encode::put_method;
 use leveret_amqp_codec::method::{BasicAck, BasicPublish, QueueBind, QueueDeclare, QueuePurge};
+use leveret_bytes::GroupId;
 use leveret_config::Config;
 use leveret_node::Node;
 
@@ -276,7 +277,8 @@ impl Fanout {
         let mut wire = Wire::open(node);
         wire.open_channel(1);
         let names = (0..).map(|number| format!("gone{number}"));
-        let names = names.filter(|name| node.queues().choose_group("/", name, durable, false) == 1);
+        let names = names
+            .filter(|name| node.queues().choose_group("/", name, durable, false) == GroupId(1));
         let names: Vec<String> = names.take(queues).collect();
         for name in names.iter().map(String::as_str).chain(["busy"]) {
             let declare = declare(name);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use leveret::server::serve_stream;
 use leveret_amqp_codec::encode;
 use leveret_amqp_codec::method::{ChannelOpen, ConnectionClose, QueueDeclare};
+use leveret_bytes::NodeId;
 use tokio::io::AsyncWriteExt;
 
 use crate::wire::{Wire, declare, get, handshake, handshake_with, node, peer, publish};
@@ -58,7 +59,7 @@ fn blocked_publisher_has_no_heartbeat_timeout() {
     runtime.block_on(async {
         let (mut client, broker) = tokio::io::duplex(PIPE_BYTES);
         tokio::spawn(serve_stream(Arc::clone(&node), broker, peer()));
-        node.base().set_peer_alarms(2, true, false);
+        node.base().set_peer_alarms(NodeId(2), true, false);
         let mut all = handshake_with(1);
         encode::put_method(&mut all, 1, &ChannelOpen::default().into());
         encode::put_method(&mut all, 1, &declare("q").into());
@@ -66,7 +67,7 @@ fn blocked_publisher_has_no_heartbeat_timeout() {
         client.write_all(&all).await.unwrap();
         // Any other connection is closed after two heartbeat intervals.
         tokio::time::sleep(Duration::from_secs(4)).await;
-        node.base().set_peer_alarms(2, false, false);
+        node.base().set_peer_alarms(NodeId(2), false, false);
         let queue = node.topology().queue("/", "q").cloned().unwrap();
         let until = Instant::now() + Duration::from_secs(10);
         while node.queues().counts(&queue).0 == 0 {

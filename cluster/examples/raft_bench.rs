@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use common::NoReplica;
 use common::network::Router;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::group::{GroupConfig, RaftGroup, Role};
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
 use leveret_cluster::raft::state_machine::{Committed, ReplicatedState};
@@ -77,7 +77,7 @@ async fn run(dir: &Path, kind: u32, window: u64, seconds: u64, bytes: usize) {
     let disk: Arc<dyn Disk> = Arc::new(HostDisk);
     let mut groups = Vec::new();
     let mut stores = Vec::new();
-    for id in 1..=3 {
+    for id in (1..=3).map(NodeId) {
         let config = LogStoreConfig {
             dir: dir.join(format!("node-{id}")),
             segment_size_bytes: 64 << 20,
@@ -97,14 +97,14 @@ async fn run(dir: &Path, kind: u32, window: u64, seconds: u64, bytes: usize) {
         let (store, mut recovered) = opened.expect("the store opens");
         let store = Arc::new(store);
         let member = member_id(id, 0);
-        let mut config = GroupConfig::new(kind, member);
+        let mut config = GroupConfig::new(GroupId(kind), member);
         config.in_flight_max = window;
         let group = RaftGroup::start(
             config,
             Arc::clone(&store),
-            recovered.take_raft(kind),
+            recovered.take_raft(GroupId(kind)),
             Count::default(),
-            router.factory(kind, member),
+            router.factory(GroupId(kind), member),
         );
         let group: Arc<RaftGroup<TokioRuntime, Count>> = group.await.expect("the group starts");
         let inbound: Arc<RaftGroup<TokioRuntime, Count>> = Arc::clone(&group);
@@ -112,7 +112,7 @@ async fn run(dir: &Path, kind: u32, window: u64, seconds: u64, bytes: usize) {
         groups.push(group);
         stores.push(store);
     }
-    let members: BTreeSet<MemberId> = (1..=3).map(|id| member_id(id, 0)).collect();
+    let members: BTreeSet<MemberId> = (1..=3).map(|id| member_id(NodeId(id), 0)).collect();
     groups[0].initialize(members).await.expect("a new group");
     let (leader, term) = loop {
         let leading = groups.iter().find_map(|group| match group.role() {

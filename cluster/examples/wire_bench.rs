@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use leveret_bytes::NodeId;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{Handler, Handlers, Inbound, Link, Me, Peer, Peers, PeersConfig};
 use leveret_cluster::wire::hello::{Cookie, Purpose};
@@ -71,7 +72,7 @@ async fn node(number: u64, handler: Arc<dyn Handler>) -> Result<(Peers, Peer), F
     let name = NodeName::parse(&format!("n{number}@127.0.0.1"))?;
     let me = Me {
         cluster: [1; 16],
-        node: number,
+        node: NodeId(number),
         disk_id: number,
         boot: number,
         name: name.clone(),
@@ -89,7 +90,7 @@ async fn node(number: u64, handler: Arc<dyn Handler>) -> Result<(Peers, Peer), F
     let peers = Peers::new(PeersConfig::new(me, Cookie::new("a secret")), handlers);
     peers.listen(listener);
     let peer = Peer {
-        node: number,
+        node: NodeId(number),
         disk_id: None,
         address,
     };
@@ -158,7 +159,7 @@ async fn main() -> Result<(), Failure> {
         peers.set_peers([first.clone(), second.clone()]);
     }
     let link = loop {
-        match one.link(2, Purpose::Session) {
+        match one.link(NodeId(2), Purpose::Session) {
             Some(link) => break link,
             None => tokio::time::sleep(Duration::from_millis(1)).await,
         }

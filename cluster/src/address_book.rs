@@ -8,6 +8,7 @@
 use std::io;
 use std::path::Path;
 
+use leveret_bytes::NodeId;
 use leveret_storage::disk::{Disk, small};
 
 use crate::bootstrap::MEMBERS_MAX;
@@ -36,7 +37,10 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Vec<Peer>>> {
     }
     let place = |line: &str| {
         let mut words = line.split(' ');
-        let (node, disk_id) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        let (node, disk_id) = (
+            words.next()?.parse().map(NodeId).ok()?,
+            words.next()?.parse().ok()?,
+        );
         let address = NodeAddress::parse(words.next()?, 0).ok()?;
         words.next().is_none().then_some(Peer {
             node,
@@ -63,11 +67,12 @@ pub fn write(disk: &dyn Disk, dir: &Path, places: &[Peer]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::NodeId;
     use leveret_storage::disk::sim::{Fault, SimDisk};
 
     use super::*;
 
-    fn place(node: u64, disk_id: Option<u64>, address: &str) -> Peer {
+    fn place(node: NodeId, disk_id: Option<u64>, address: &str) -> Peer {
         Peer {
             node,
             disk_id,
@@ -78,8 +83,11 @@ mod tests {
     #[test]
     fn last_written_members_survive_power_cut() {
         let dir = Path::new("cluster");
-        let old = vec![place(1, Some(7), "a@h:2"), place(2, None, "b@[::1]:3")];
-        let new = vec![place(4, Some(u64::MAX), "c@h:4")];
+        let old = vec![
+            place(NodeId(1), Some(7), "a@h:2"),
+            place(NodeId(2), None, "b@[::1]:3"),
+        ];
+        let new = vec![place(NodeId(4), Some(u64::MAX), "c@h:4")];
         for cut in 1..10 {
             let disk = SimDisk::new();
             disk.create_dir_all(dir).expect("a folder");

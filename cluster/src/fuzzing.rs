@@ -3,7 +3,8 @@
 //! Each function accepts arbitrary bytes and panics if an invariant is violated.
 
 use bytes::Bytes;
-use leveret_storage::{Location, Record, RecordHeader, RecordKind};
+use leveret_bytes::{GroupId, Location};
+use leveret_storage::{Record, RecordHeader, RecordKind};
 
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{self, Reader};
@@ -81,7 +82,7 @@ pub fn replay(data: &[u8]) {
             header: RecordHeader {
                 kind,
                 flags: 0,
-                group: 256,
+                group: GroupId(256),
                 index: entry,
                 term: u64::from(term),
                 len: len as u32,

@@ -16,12 +16,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use leveret_bytes::NodeId;
 use leveret_storage::disk::{Disk, small};
 
 use crate::QUEUE_GROUPS_DEFAULT;
 use crate::name::{NAME_BYTES_MAX, NodeName};
 use crate::raft::codec::{Malformed, Reader};
-use crate::wire::hello::{ClusterId, NodeId, random_u64};
+use crate::wire::hello::{ClusterId, random_u64};
 
 const MAGIC: [u8; 8] = *b"LEVIDENT";
 const VERSION: u32 = 1;
@@ -111,7 +112,7 @@ impl Identity {
             phase: Phase::Candidate,
             cluster: [0; 16],
             queue_groups: QUEUE_GROUPS_DEFAULT,
-            node: 0,
+            node: NodeId(0),
             disk_id: random_u64()?,
             name,
             journal,
@@ -226,10 +227,11 @@ impl Identity {
             return Err(Malformed(what));
         }
         let (cluster, journal) = (reader.take(what)?, reader.take(what)?);
-        let (node, disk_id) = (reader.u64(what)?, reader.u64(what)?);
+        let node = NodeId(reader.u64(what)?);
+        let disk_id = reader.u64(what)?;
         let name = reader.rest();
         let named = phase == Phase::Candidate;
-        if name.len() != length || named != (cluster == [0; 16]) || named != (node == 0) {
+        if name.len() != length || named != (cluster == [0; 16]) || named != (node.0 == 0) {
             return Err(Malformed(what));
         }
         let name = std::str::from_utf8(name).ok().map(NodeName::parse);
@@ -277,7 +279,7 @@ mod tests {
             phase,
             cluster: if candidate { [0; 16] } else { [7; 16] },
             queue_groups: 3,
-            node: if candidate { 0 } else { 2 },
+            node: if candidate { NodeId(0) } else { NodeId(2) },
             disk_id,
             name: NodeName::parse("rabbit@host-2").expect("a name"),
             journal: *b"a journal's uuid",

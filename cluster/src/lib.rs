@@ -22,6 +22,8 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
+use leveret_bytes::GroupId;
+
 pub mod address_book;
 pub mod boot;
 pub mod bootstrap;
@@ -46,36 +48,33 @@ pub use log::{
 };
 pub use peers::repeats::RepeatFinder;
 
-/// A group's number. 0 is the metadata group.
-pub type GroupId = u32;
-
 /// The metadata group.
-pub const METADATA_GROUP: GroupId = 0;
+pub const METADATA_GROUP: GroupId = GroupId(0);
 
 /// The first group of replicated durable queues.
-pub const MIRRORED_DURABLE: GroupId = 256;
+pub const MIRRORED_DURABLE: GroupId = GroupId(256);
 /// The first group of replicated non-durable queues.
-pub const MIRRORED_TRANSIENT: GroupId = 512;
+pub const MIRRORED_TRANSIENT: GroupId = GroupId(512);
 /// The exclusive upper bound of group ids.
-pub const GROUPS_END: GroupId = 768;
+pub const GROUPS_END: GroupId = GroupId(768);
 /// The default number of queue groups per durability class, applied at bootstrap.
 pub(crate) const QUEUE_GROUPS_DEFAULT: u8 = 8;
 
 /// Whether a group uses Raft in a cluster, as the metadata and replicated queue groups do.
 pub(crate) const fn is_raft(group: GroupId) -> bool {
-    group == METADATA_GROUP || (group >= MIRRORED_DURABLE && group < GROUPS_END)
+    group.0 == METADATA_GROUP.0 || (group.0 >= MIRRORED_DURABLE.0 && group.0 < GROUPS_END.0)
 }
 
 /// The most base groups, which are on every node, of each durability. Placed groups follow them.
-pub const BASE_GROUPS_MAX: GroupId = 32;
+pub const BASE_GROUPS_MAX: u32 = 32;
 
 /// Whether a Raft group has its own members. A node has a replica of such a group exactly if it has
 /// the group's checkpoint, and ignores the group's records otherwise.
 pub const fn is_placed(group: GroupId) -> bool {
-    is_raft(group) && group % MIRRORED_DURABLE >= BASE_GROUPS_MAX
+    is_raft(group) && group.0 % MIRRORED_DURABLE.0 >= BASE_GROUPS_MAX
 }
 
 /// Whether a Raft group acknowledges entries after the fsync, rather than after the write.
 pub const fn is_durable(group: GroupId) -> bool {
-    group < MIRRORED_TRANSIENT
+    group.0 < MIRRORED_TRANSIENT.0
 }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
+
 /// A node whose worker threads make no progress for this long stops sending heartbeats.
 pub(crate) const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeouts follow the sync time up to this value.
@@ -35,7 +37,7 @@ pub struct NodeTiming {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Timings {
     /// This node and its reachable peers, by node id.
-    pub nodes: BTreeMap<u64, NodeTiming>,
+    pub nodes: BTreeMap<NodeId, NodeTiming>,
     /// The number of nodes, including the unreachable ones.
     pub members: usize,
 }
@@ -104,7 +106,7 @@ mod tests {
             sync: Duration::from_millis(*ms),
             ..NodeTiming::default()
         };
-        let nodes = (1..).zip(millis.iter().map(node)).collect();
+        let nodes = (1..).map(NodeId).zip(millis.iter().map(node)).collect();
         Timings { nodes, members }
     }
 

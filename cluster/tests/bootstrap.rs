@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use leveret_bytes::NodeId;
 use leveret_cluster::bootstrap::driver::{Bootstrap, Bootstrapped, Host};
 use leveret_cluster::bootstrap::message::{Joined, Joiner};
 use leveret_cluster::bootstrap::standalone::{Replaced, Standalone, standalone_disk_id, tell};
@@ -29,15 +30,15 @@ fn candidate(node: usize, disk_id: u64) -> Identity {
         phase: Phase::Candidate,
         cluster: [0; 16],
         queue_groups: 8,
-        node: 0,
+        node: NodeId(0),
         disk_id,
-        name: name(1 + node as u64),
+        name: name(NodeId(1 + node as u64)),
         journal: [0; 16],
     }
 }
 
 fn initial_members() -> InitialMembers {
-    InitialMembers::new((1..=NODES as u64).map(name))
+    InitialMembers::new((1..=NODES as u64).map(NodeId).map(name))
 }
 
 /// The model's state. Sent messages stay in flight, so they may arrive twice, late or never.
@@ -95,7 +96,7 @@ impl World {
     fn decide(&mut self, node: usize, replies: &BTreeMap<usize, Answer>) {
         let answers = replies
             .iter()
-            .map(|(from, answer)| (name(1 + *from as u64), answer.clone()));
+            .map(|(from, answer)| (name(NodeId(1 + *from as u64)), answer.clone()));
         let fresh = [self.uuids + 1; 16];
         let disk = &self.disks[node];
         match decide(
@@ -164,7 +165,7 @@ impl World {
         }
         for (to, number) in &self.plans {
             let plan = &self.sent[*number as usize];
-            let taken = take_plan(&self.disks[*to], &initial_members(), &name(1), plan);
+            let taken = take_plan(&self.disks[*to], &initial_members(), &name(NodeId(1)), plan);
             if let Ok(Some(identity)) = taken {
                 happens(&|world| world.disks[*to] = identity.clone());
             }
@@ -209,7 +210,7 @@ impl World {
         }
         if let Some((cluster, members)) = self.initialised.first() {
             let names: Vec<_> = members.iter().map(|m| (m.node, m.name.clone())).collect();
-            assert_eq!(names, [(1, name(1)), (2, name(2)), (3, name(3))]);
+            assert_eq!(names, [1, 2, 3].map(NodeId).map(|node| (node, name(node))));
             for (disk, member) in self.disks.iter().zip(members) {
                 // Every voter has persisted the plan, unless its disk was replaced since.
                 let same = disk.disk_id == member.disk_id;
@@ -235,7 +236,7 @@ impl World {
             for (to, number) in std::mem::take(&mut self.plans) {
                 let plan = &self.sent[number as usize];
                 if let Ok(Some(identity)) =
-                    take_plan(&self.disks[to], &initial_members(), &name(1), plan)
+                    take_plan(&self.disks[to], &initial_members(), &name(NodeId(1)), plan)
                 {
                     self.disks[to] = identity;
                 }
@@ -282,7 +283,7 @@ fn every_event_order_bootstraps_at_most_one_cluster() {
 
 fn answers(of: &[(u64, Answer)]) -> BTreeMap<leveret_cluster::name::NodeName, Answer> {
     of.iter()
-        .map(|(node, answer)| (name(*node), answer.clone()))
+        .map(|(node, answer)| (name(NodeId(*node)), answer.clone()))
         .collect()
 }
 
@@ -295,15 +296,21 @@ fn waits(identity: &Identity, initial_members: &InitialMembers, of: &[(u64, Answ
 
 #[test]
 fn partitioned_initial_members_do_not_bootstrap() {
-    let initial_members = InitialMembers::new((1..=4).map(name));
+    let initial_members = InitialMembers::new((1..=4).map(NodeId).map(name));
     let free = |disk_id| Answer::Candidate {
         disk_id,
         list: initial_members.hash(),
     };
     let why = waits(&candidate(0, 1), &initial_members, &[(2, free(2))]);
-    assert_eq!(why, Waiting::Unreachable(vec![name(3), name(4)]));
+    assert_eq!(
+        why,
+        Waiting::Unreachable(vec![name(NodeId(3)), name(NodeId(4))])
+    );
     let why = waits(&candidate(2, 3), &initial_members, &[(4, free(4))]);
-    assert_eq!(why, Waiting::Unreachable(vec![name(1), name(2)]));
+    assert_eq!(
+        why,
+        Waiting::Unreachable(vec![name(NodeId(1)), name(NodeId(2))])
+    );
     let why = waits(
         &candidate(0, 1),
         &initial_members,
@@ -315,7 +322,7 @@ fn partitioned_initial_members_do_not_bootstrap() {
 #[test]
 fn differing_node_lists_do_not_bootstrap() {
     let ours = initial_members();
-    let theirs = InitialMembers::new([2, 3, 4].map(name));
+    let theirs = InitialMembers::new([2, 3, 4].map(NodeId).map(name));
     let free = |list: &InitialMembers, disk_id| Answer::Candidate {
         disk_id,
         list: list.hash(),
@@ -325,28 +332,31 @@ fn differing_node_lists_do_not_bootstrap() {
         &ours,
         &[(2, free(&theirs, 2)), (3, free(&ours, 3))],
     );
-    assert_eq!(why, Waiting::OtherList(vec![name(2)]));
-    assert_eq!(InitialMembers::new([3, 1, 2, 1].map(name)), ours);
+    assert_eq!(why, Waiting::OtherList(vec![name(NodeId(2))]));
+    assert_eq!(
+        InitialMembers::new([3, 1, 2, 1].map(NodeId).map(name)),
+        ours
+    );
     // A plan for a different node list is rejected.
     let plan = Plan {
         cluster: [5; 16],
         queue_groups: 8,
         list: theirs.hash(),
         members: vec![Member {
-            node: 1,
-            name: name(2),
+            node: NodeId(1),
+            name: name(NodeId(2)),
             disk_id: 2,
         }],
     };
-    assert!(take_plan(&candidate(1, 2), &ours, &name(1), &plan).is_err());
-    assert!(take_plan(&candidate(1, 2), &ours, &name(2), &plan).is_err());
-    assert!(take_plan(&candidate(1, 2), &theirs, &name(2), &plan).is_ok());
-    assert!(take_plan(&candidate(1, 3), &theirs, &name(2), &plan).is_err());
+    assert!(take_plan(&candidate(1, 2), &ours, &name(NodeId(1)), &plan).is_err());
+    assert!(take_plan(&candidate(1, 2), &ours, &name(NodeId(2)), &plan).is_err());
+    assert!(take_plan(&candidate(1, 2), &theirs, &name(NodeId(2)), &plan).is_ok());
+    assert!(take_plan(&candidate(1, 3), &theirs, &name(NodeId(2)), &plan).is_err());
 }
 
 #[test]
 fn candidate_joins_existing_cluster_unless_disk_was_replaced() {
-    let member = |node: u64, disk_id| Member {
+    let member = |node: NodeId, disk_id| Member {
         node,
         name: name(node),
         disk_id,
@@ -358,29 +368,35 @@ fn candidate_joins_existing_cluster_unless_disk_was_replaced() {
     let step = |identity: &Identity, of: &[(u64, Answer)]| {
         decide(identity, false, &initial_members(), &answers(of), [9; 16])
     };
-    let old = cluster(vec![member(1, 1), member(2, 2)]);
+    let old = cluster(vec![member(NodeId(1), 1), member(NodeId(2), 2)]);
     assert_eq!(
         step(&candidate(2, 3), &[(1, old.clone())]),
-        Step::Join { via: name(1) }
+        Step::Join {
+            via: name(NodeId(1))
+        }
     );
     // A node that is not an initial member.
     assert_eq!(
         step(&candidate(6, 3), &[(2, old.clone())]),
-        Step::Join { via: name(2) }
+        Step::Join {
+            via: name(NodeId(2))
+        }
     );
     // The list may have it under another name.
-    let why = Waiting::NoCluster(name(7));
-    assert!(why.to_string().contains(name(7).as_str()) && !why.ends_by_itself());
+    let why = Waiting::NoCluster(name(NodeId(7)));
+    assert!(why.to_string().contains(name(NodeId(7)).as_str()) && !why.ends_by_itself());
     assert_eq!(step(&candidate(6, 3), &[]), Step::Wait(why));
     let Step::Wait(Waiting::Replaced(replaced)) = step(&candidate(0, 99), &[(2, old.clone())])
     else {
         panic!("a replaced disk");
     };
-    assert_eq!(replaced, name(1));
+    assert_eq!(replaced, name(NodeId(1)));
     // The node was admitted, but stopped before persisting its identity.
     assert_eq!(
         step(&candidate(0, 1), &[(2, old.clone())]),
-        Step::Join { via: name(2) }
+        Step::Join {
+            via: name(NodeId(2))
+        }
     );
     let other = Answer::Member {
         cluster: [8; 16],
@@ -389,7 +405,10 @@ fn candidate_joins_existing_cluster_unless_disk_was_replaced() {
     let two = step(&candidate(2, 3), &[(1, old), (2, other)]);
     assert_eq!(
         two,
-        Step::Wait(Waiting::OtherCluster(vec![name(1), name(2)]))
+        Step::Wait(Waiting::OtherCluster(vec![
+            name(NodeId(1)),
+            name(NodeId(2))
+        ]))
     );
 }
 
@@ -418,7 +437,7 @@ impl Host for Metadata {
         let node = match known {
             Some(known) if known.disk_id == joiner.disk_id => known.node,
             Some(_) => return Box::pin(std::future::ready(Err("it is a member".into()))),
-            None => 1 + members.len() as u64,
+            None => NodeId(1 + members.len() as u64),
         };
         if known.is_none() {
             members.push(Member {
@@ -457,12 +476,12 @@ impl Node {
         disk: SimDisk,
     ) -> Option<Node> {
         let port = listener.local_addr().expect("an address").port();
-        let opened = Identity::open(&disk, Path::new(DIR), &name(number), [1; 16]);
+        let opened = Identity::open(&disk, Path::new(DIR), &name(NodeId(number)), [1; 16]);
         let identity = opened.ok()?;
         let metadata = Arc::new(Metadata::default());
         let founding = Arc::new(Bootstrap::new(
             identity.clone(),
-            InitialMembers::new(list.iter().map(|n| name(*n))),
+            InitialMembers::new(list.iter().map(|n| name(NodeId(*n)))),
             Arc::new(disk.clone()),
             DIR.into(),
             metadata.clone(),
@@ -485,7 +504,7 @@ impl Node {
             metadata,
             founding,
             peers,
-            me: address(number, port),
+            me: address(NodeId(number), port),
             said: Arc::default(),
         })
     }
@@ -518,7 +537,7 @@ async fn listeners(count: usize) -> (Vec<TcpListener>, Vec<NodeAddress>) {
     for number in 1..=count as u64 {
         let (listener, port) = bind().await;
         listeners.push(listener);
-        addresses.push(address(number, port));
+        addresses.push(address(NodeId(number), port));
     }
     (listeners, addresses)
 }
@@ -532,7 +551,7 @@ async fn all(
         match soon(run).await.expect("the task").expect("a disk") {
             Bootstrapped::TakePart(identity) => identities.push(identity),
             Bootstrapped::Initialise(identity, members) => {
-                assert_eq!(identity.node, 1);
+                assert_eq!(identity.node, NodeId(1));
                 identities.push(identity);
                 initialise.push(members);
             }
@@ -554,10 +573,13 @@ async fn initial_members_bootstrap_and_others_join() {
     let (identities, members) = all(runs).await;
     let cluster = identities[0].cluster;
     for (number, (identity, member)) in (1..).zip(identities.iter().zip(&members)) {
-        assert_eq!((identity.cluster, identity.node), (cluster, number));
+        assert_eq!((identity.cluster, identity.node), (cluster, NodeId(number)));
         let on_disk = Identity::read(&nodes[number as usize - 1].disk, Path::new(DIR));
         assert_eq!(on_disk.expect("whole").as_ref(), Some(identity));
-        assert_eq!((member.node, member.disk_id), (number, identity.disk_id));
+        assert_eq!(
+            (member.node, member.disk_id),
+            (NodeId(number), identity.disk_id)
+        );
     }
     for node in &nodes {
         node.becomes_member(cluster, &members).await;
@@ -574,7 +596,7 @@ async fn initial_members_bootstrap_and_others_join() {
     };
     assert_eq!(
         (joined.phase, joined.cluster, joined.node),
-        (Phase::Member, cluster, 4)
+        (Phase::Member, cluster, NodeId(4))
     );
     four.peers.stop().await;
     disk.crash(1);
@@ -589,10 +611,13 @@ async fn initial_members_bootstrap_and_others_join() {
         .await
         .expect("a node");
     let mut addresses = addresses[..3].to_vec();
-    addresses[0] = address(1, port);
+    addresses[0] = address(NodeId(1), port);
     let run = wiped.run(&addresses);
     until("it is refused", || {
-        wiped.said.lock().contains(&Waiting::Replaced(name(1)))
+        wiped
+            .said
+            .lock()
+            .contains(&Waiting::Replaced(name(NodeId(1))))
     })
     .await;
     // It can join once the others have forgotten the old member.
@@ -621,7 +646,7 @@ async fn bootstrap_waits_for_all_initial_members() {
         until("it waits for the third", || {
             node.said
                 .lock()
-                .contains(&Waiting::Unreachable(vec![name(3)]))
+                .contains(&Waiting::Unreachable(vec![name(NodeId(3))]))
         })
         .await;
         assert_eq!(node.founding.identity().phase, Phase::Candidate);
@@ -689,7 +714,7 @@ async fn crash_at_any_step_bootstraps_same_cluster() {
                     identity.cluster, identities[0].cluster,
                     "cut {cut} of {dies}"
                 );
-                let member = &members[identity.node as usize - 1];
+                let member = &members[identity.node.0 as usize - 1];
                 assert_eq!(member.disk_id, identity.disk_id, "cut {cut} of {dies}");
             }
             for node in nodes {
@@ -710,24 +735,27 @@ async fn standalone_node_learns_that_it_replaces_a_member() {
         };
         let me = Me {
             cluster: [0; 16],
-            node: 0,
-            ..me(number)
+            node: NodeId(0),
+            ..me(NodeId(number))
         };
         node(PeersConfig::new(me, Cookie::new(cookie)), handlers).await
     };
     let alone = Arc::new(Standalone::new(77, None));
     let (_two, port) = start(2, "a secret", &alone).await;
-    let (member, _) = node(config(1), Handlers::default()).await;
+    let (member, _) = node(config(NodeId(1)), Handlers::default()).await;
     let (stranger, _) = start(3, "another secret", &Arc::new(Standalone::new(1, None))).await;
-    let two = address(2, port);
+    let two = address(NodeId(2), port);
     let notice = |disk_id, sure| Replaced {
         disk_id,
         sure,
-        members: vec![address(1, 5), address(3, 6)],
+        members: vec![address(NodeId(1), 5), address(NodeId(3), 6)],
     };
     assert_eq!(standalone_disk_id(&member, &two).await, Some(77));
     // A wrong name or cookie gets no reply.
-    assert_eq!(standalone_disk_id(&member, &address(4, port)).await, None);
+    assert_eq!(
+        standalone_disk_id(&member, &address(NodeId(4), port)).await,
+        None
+    );
     assert_eq!(standalone_disk_id(&stranger, &two).await, None);
     assert!(tell(&stranger, &two, &notice(77, true)).await.is_err());
     // A notice for an earlier process is rejected.
@@ -741,7 +769,10 @@ async fn standalone_node_learns_that_it_replaces_a_member() {
     // A bootstrapping node is not standalone.
     let (listener, port) = bind().await;
     let bootstrapping = Node::start(5, listener, &[1, 2, 3], SimDisk::new()).await;
-    assert_eq!(standalone_disk_id(&member, &address(5, port)).await, None);
+    assert_eq!(
+        standalone_disk_id(&member, &address(NodeId(5), port)).await,
+        None
+    );
     assert!(bootstrapping.is_some());
 }
 

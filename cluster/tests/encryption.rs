@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{DialError, Handlers, Inbound, Me, Peers, PeersConfig};
 use leveret_cluster::wire::encryption::Encryption;
 use leveret_cluster::wire::handshake::HandshakeError;
@@ -35,21 +36,27 @@ async fn echoing(id: u64, encryption: Encryption) -> (Peers, u16) {
     };
     let config = PeersConfig {
         encryption,
-        ..config(id)
+        ..config(NodeId(id))
     };
     node(config, handlers).await
 }
 
 /// A process that has no cluster, like the CLI.
 fn outsider() -> Peers {
-    let me = Me::without_cluster(name(1)).expect("random values");
-    Peers::new(PeersConfig { me, ..config(1) }, Handlers::default())
+    let me = Me::without_cluster(name(NodeId(1))).expect("random values");
+    Peers::new(
+        PeersConfig {
+            me,
+            ..config(NodeId(1))
+        },
+        Handlers::default(),
+    )
 }
 
 /// Has node 2 at `port` echo the secret.
 async fn ask(from: &Peers, port: u16) -> Result<(), DialError> {
     let (_, echo) = from
-        .ask(&address(2, port), 1, SECRET.to_vec(), LONG)
+        .ask(&address(NodeId(2), port), 1, SECRET.to_vec(), LONG)
         .await?;
     assert_eq!(echo, SECRET);
     Ok(())
@@ -196,11 +203,11 @@ async fn relay_that_ends_the_session_gets_nothing_for_the_proof() {
 #[tokio::test]
 async fn guesser_is_throttled_and_a_member_is_not() {
     let (acceptor, port) = echoing(2, Encryption::Generated).await;
-    acceptor.set_peers([peer(1, 1)]);
+    acceptor.set_peers([peer(NodeId(1), 1)]);
     let (member, _) = echoing(1, Encryption::Generated).await;
     let guessing = PeersConfig {
         cookie: Cookie::new("a guess"),
-        ..config(3)
+        ..config(NodeId(3))
     };
     let guesser = Peers::new(guessing, Handlers::default());
     let guess = async || {

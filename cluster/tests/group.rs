@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::group::{
     GroupConfig, GroupError, ProposeError, RaftGroup, Role, Timing,
 };
 use leveret_cluster::raft::reconcile::{Step, Wanted};
 use leveret_cluster::raft::types::{Payload, Term, member_id, node_of, rank};
-use leveret_cluster::{GroupId, LogStore, Recovered};
+use leveret_cluster::{LogStore, Recovered};
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::mpsc;
@@ -29,8 +29,8 @@ type Group = Arc<RaftGroup<TokioRuntime, Remember>>;
 
 /// The limit on proposals in flight.
 const IN_FLIGHT_MAX: u64 = 64;
-const DURABLE: GroupId = 256;
-const TRANSIENT: GroupId = 512;
+const DURABLE: GroupId = GroupId(256);
+const TRANSIENT: GroupId = GroupId(512);
 
 /// Longer than any test should wait.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,7 +62,7 @@ struct Cluster {
     nodes: Vec<Node>,
 }
 
-fn dir(node: u64) -> PathBuf {
+fn dir(node: NodeId) -> PathBuf {
     PathBuf::from(format!("node-{node}"))
 }
 
@@ -80,10 +80,10 @@ impl Cluster {
     /// Starts three nodes and bootstraps their groups.
     async fn founded(kinds: &[GroupId], timing: Timing) -> Cluster {
         let mut cluster = Cluster::new(kinds, timing);
-        for id in 1..=3 {
-            cluster.start(id, SimDisk::new()).await;
+        for id in (1..=3).map(NodeId) {
+            cluster.start(id.0, SimDisk::new()).await;
         }
-        let members: BTreeSet<MemberId> = (1..=3).map(|id| member_id(id, 0)).collect();
+        let members: BTreeSet<MemberId> = (1..=3).map(|id| member_id(NodeId(id), 0)).collect();
         for node in &cluster.nodes {
             for (group, _) in &node.groups {
                 // This fails harmlessly if another initial member has already won an election.
@@ -99,11 +99,11 @@ impl Cluster {
 
     /// Starts a node with the logs of an epoch.
     async fn start_as(&mut self, id: u64, disk: SimDisk, epoch: u16) {
-        let (store, mut recovered): (_, Recovered) = open(&sim(&disk), &dir(id), false);
+        let (store, mut recovered): (_, Recovered) = open(&sim(&disk), &dir(NodeId(id)), false);
         let mut groups = Vec::new();
         for kind in &self.kinds {
             let machine = Remember::default();
-            let member = member_id(id, epoch);
+            let member = member_id(NodeId(id), epoch);
             let mut config = GroupConfig::new(*kind, member);
             config.in_flight_max = IN_FLIGHT_MAX;
             config.timing = self.timing;
@@ -154,8 +154,8 @@ impl Cluster {
         self.nodes.iter().find(|node| node.id == id).unwrap()
     }
 
-    fn alive(&self) -> BTreeSet<u64> {
-        self.nodes.iter().map(|node| node.id).collect()
+    fn alive(&self) -> BTreeSet<NodeId> {
+        self.nodes.iter().map(|node| NodeId(node.id)).collect()
     }
 
     /// A group's leader and its term.
@@ -215,7 +215,7 @@ async fn propose(group: &Group, term: Term, data: &str) -> Result<(), ProposeErr
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_groups_replicate_independently_in_one_journal() {
-    let cluster = Cluster::founded(&[0, DURABLE, TRANSIENT], Timing::default()).await;
+    let cluster = Cluster::founded(&[GroupId(0), DURABLE, TRANSIENT], Timing::default()).await;
     for kind in 0..3 {
         let (group, term) = cluster.led(kind).await;
         let (result_tx, mut result_rx) = mpsc::unbounded_channel();
@@ -239,7 +239,7 @@ async fn three_groups_replicate_independently_in_one_journal() {
         assert_eq!(cluster.agreed(kind, 60).await, expected);
     }
     // One journal has them all.
-    assert!(cluster.nodes[0].store.journal().end().to_u64() > 0);
+    assert!(cluster.nodes[0].store.journal().end().0 > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -257,12 +257,12 @@ async fn detected_leader_exit_triggers_immediate_election() {
         drop(leader);
         cluster.router.cut(member_id(dead, 0), true);
         let start = Instant::now();
-        let alive: BTreeSet<u64> = cluster
+        let alive: BTreeSet<NodeId> = cluster
             .alive()
             .into_iter()
             .filter(|id| *id != dead)
             .collect();
-        for node in cluster.nodes.iter().filter(|node| node.id != dead) {
+        for node in cluster.nodes.iter().filter(|node| node.id != dead.0) {
             let (group, alive) = (Arc::clone(&node.groups[0].0), alive.clone());
             tokio::spawn(async move {
                 group
@@ -271,7 +271,7 @@ async fn detected_leader_exit_triggers_immediate_election() {
             });
         }
         until("the next leader", || {
-            let mut others = cluster.nodes.iter().filter(|node| node.id != dead);
+            let mut others = cluster.nodes.iter().filter(|node| node.id != dead.0);
             others.find_map(|node| match node.groups[0].0.role() {
                 Role::Leading { term: now, .. } if now > term => Some(()),
                 _ => None,
@@ -281,11 +281,11 @@ async fn detected_leader_exit_triggers_immediate_election() {
         let took = start.elapsed();
         println!("elected after {took:?}");
         times.push(took);
-        let disk = cluster.kill(dead).await;
+        let disk = cluster.kill(dead.0).await;
         cluster.propose(0, &format!("{written}")).await;
         written += 1;
         cluster.router.cut(member_id(dead, 0), false);
-        cluster.start(dead, disk).await;
+        cluster.start(dead.0, disk).await;
     }
     // The timers alone need at least one and a half leases, 1.2 s. A busy host may slow a round.
     times.sort_unstable();
@@ -309,10 +309,10 @@ async fn voter_that_detects_leader_exit_late_needs_no_retry() {
     let (leader, term) = cluster.led(0).await;
     let dead = node_of(leader.member());
     cluster.router.cut(leader.member(), true);
-    let others = cluster.nodes.iter().filter(|node| node.id != dead);
+    let others = cluster.nodes.iter().filter(|node| node.id != dead.0);
     let mut others: Vec<Group> = others.map(|node| node.groups[0].0.clone()).collect();
     others.sort_by_key(|group| rank(DURABLE, group.member(), term));
-    let alive: BTreeSet<u64> = others.iter().map(|g| node_of(g.member())).collect();
+    let alive: BTreeSet<NodeId> = others.iter().map(|g| node_of(g.member())).collect();
     let start = Instant::now();
     for (group, later_ms) in others.iter().cloned().zip([0, 100]) {
         let alive = alive.clone();
@@ -342,9 +342,9 @@ async fn unreachable_leader_is_replaced_only_after_its_lease() {
     let cluster = Cluster::founded(&[DURABLE], timing).await;
     let (leader, term) = cluster.led(0).await;
     let silent = node_of(leader.member());
-    let others = cluster.nodes.iter().filter(|node| node.id != silent);
+    let others = cluster.nodes.iter().filter(|node| node.id != silent.0);
     let others: Vec<Group> = others.map(|node| node.groups[0].0.clone()).collect();
-    let alive: BTreeSet<u64> = others.iter().map(|g| node_of(g.member())).collect();
+    let alive: BTreeSet<NodeId> = others.iter().map(|g| node_of(g.member())).collect();
     // The proposal renews both followers' leases after `start`.
     let start = Instant::now();
     cluster.propose(0, "a").await;
@@ -377,12 +377,12 @@ async fn false_leader_exit_report_is_harmless() {
         cluster.propose(0, &format!("{round}")).await;
         let (leader, _) = cluster.led(0).await;
         let dead = node_of(leader.member());
-        let alive: BTreeSet<u64> = cluster
+        let alive: BTreeSet<NodeId> = cluster
             .alive()
             .into_iter()
             .filter(|id| *id != dead)
             .collect();
-        for node in cluster.nodes.iter().filter(|node| node.id != dead) {
+        for node in cluster.nodes.iter().filter(|node| node.id != dead.0) {
             node.groups[0]
                 .0
                 .replace_leader(dead, PeerState::Gone, &alive, || false)
@@ -403,7 +403,7 @@ async fn a_deposed_leaders_proposals_are_refused() {
     let follower = cluster
         .nodes
         .iter()
-        .find(|node| member_id(node.id, 0) != old.member())
+        .find(|node| member_id(NodeId(node.id), 0) != old.member())
         .unwrap();
     let to = follower.groups[0].0.member();
     old.transfer_leader(to).await.unwrap();
@@ -444,7 +444,7 @@ async fn proposals_in_flight_are_bounded() {
     let (leader, term) = cluster.led(0).await;
     // Nobody answers the leader, so nothing is committed.
     for node in &cluster.nodes {
-        let member = member_id(node.id, 0);
+        let member = member_id(NodeId(node.id), 0);
         cluster.router.cut(member, member != leader.member());
     }
     let (result_tx, mut result_rx) = mpsc::unbounded_channel();
@@ -482,7 +482,7 @@ async fn group_survives_failed_checkpoint_write() {
     cluster.propose(0, "a").await;
     let (leader, _) = cluster.led(0).await;
     let before = leader.covered().applied;
-    let Node { disk, store, .. } = cluster.node(node_of(leader.member()));
+    let Node { disk, store, .. } = cluster.node(node_of(leader.member()).0);
     disk.set_capacity(0);
     let error = leader.checkpoint().await.expect_err("there is no room");
     assert!(matches!(error, GroupError::NoCheckpoint(_)), "{error}");
@@ -520,16 +520,16 @@ async fn returning_member_catches_up_by_log_or_snapshot() {
     };
     // The log is still there.
     let id = away(&cluster);
-    let disk = cluster.kill(id).await;
+    let disk = cluster.kill(id.0).await;
     for number in 1..50 {
         cluster.propose(0, &number.to_string()).await;
     }
-    cluster.start(id, disk).await;
+    cluster.start(id.0, disk).await;
     cluster.agreed(0, 50).await;
     assert_eq!(cluster.router.snapshots(), 0);
     // The log is purged.
     let id = away(&cluster);
-    let disk = cluster.kill(id).await;
+    let disk = cluster.kill(id.0).await;
     for number in 50..300 {
         cluster.propose(0, &number.to_string()).await;
     }
@@ -549,12 +549,12 @@ async fn returning_member_catches_up_by_log_or_snapshot() {
         .await;
     }
     cluster.propose(0, "300").await;
-    cluster.start(id, disk).await;
+    cluster.start(id.0, disk).await;
     let data = cluster.agreed(0, 301).await;
     let expected: Vec<Bytes> = (0..301).map(|n| n.to_string().into()).collect();
     assert_eq!(data, expected);
     assert!(cluster.router.snapshots() >= 1);
-    let installed = cluster.node(id).groups[0].1.0.lock().installed;
+    let installed = cluster.node(id.0).groups[0].1.0.lock().installed;
     assert!(installed >= 1);
     // The installed state survives a restart without another snapshot.
     let (leader, _) = cluster.led(0).await;
@@ -564,11 +564,11 @@ async fn returning_member_catches_up_by_log_or_snapshot() {
     .await;
     drop(leader);
     let sent = cluster.router.snapshots();
-    let disk = cluster.kill(id).await;
-    cluster.start(id, disk).await;
+    let disk = cluster.kill(id.0).await;
+    cluster.start(id.0, disk).await;
     cluster.propose(0, "301").await;
     assert_eq!(cluster.agreed(0, 302).await.len(), 302);
-    let installed = cluster.node(id).groups[0].1.0.lock().installed;
+    let installed = cluster.node(id.0).groups[0].1.0.lock().installed;
     assert_eq!((installed, cluster.router.snapshots()), (0, sent));
 }
 
@@ -609,7 +609,7 @@ async fn snapshot_install_waits_for_disk_space() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn committed_entries_survive_cluster_wide_power_cut() {
-    let mut cluster = Cluster::founded(&[0, DURABLE], Timing::default()).await;
+    let mut cluster = Cluster::founded(&[GroupId(0), DURABLE], Timing::default()).await;
     for number in 0..40 {
         cluster.propose(number % 2, &number.to_string()).await;
         if number == 20 {
@@ -642,7 +642,7 @@ async fn committed_entries_survive_cluster_wide_power_cut() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_learner_is_not_promoted() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
-    let new = member_id(4, 0);
+    let new = member_id(NodeId(4), 0);
     let (leader, _) = cluster.led(0).await;
     leader.add_learner(new).await.expect("a learner");
     let mut voters: BTreeSet<MemberId> = leader.membership().voter_ids().collect();
@@ -718,7 +718,7 @@ async fn members_can_be_added_and_removed() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     cluster.propose(0, "a").await;
     cluster.start(4, SimDisk::new()).await;
-    let new = member_id(4, 0);
+    let new = member_id(NodeId(4), 0);
     let (leader, _) = cluster.led(0).await;
     leader.add_learner(new).await.expect("a learner");
     until("the learner to be near", || {
@@ -729,21 +729,21 @@ async fn members_can_be_added_and_removed() {
     let out = cluster
         .nodes
         .iter()
-        .map(|node| member_id(node.id, 0))
+        .map(|node| member_id(NodeId(node.id), 0))
         .find(|id| *id != leader.member() && *id != new)
         .unwrap();
     leader.remove(out).await.expect("removed");
     let voters: BTreeSet<MemberId> = leader.membership().voter_ids().collect();
     assert!(voters.contains(&new) && !voters.contains(&out) && voters.len() == 3);
     assert!(leader.membership().nodes().all(|(id, ())| *id != out));
-    cluster.kill(node_of(out)).await;
+    cluster.kill(node_of(out).0).await;
     cluster.propose(0, "b").await;
     assert_eq!(cluster.agreed(0, 2).await, ["a", "b"]);
     // A follower rejects membership changes.
     let follower = cluster
         .nodes
         .iter()
-        .find(|node| member_id(node.id, 0) != leader.member())
+        .find(|node| member_id(NodeId(node.id), 0) != leader.member())
         .unwrap();
     let refused = follower.groups[0].0.remove(leader.member()).await;
     assert!(refused.is_err());
@@ -756,7 +756,9 @@ async fn membership_converges_across_leader_changes() {
     cluster.start(4, SimDisk::new()).await;
     // Remove the leader itself.
     let out = cluster.led(0).await.0.member();
-    let stay = (1..=4).map(|id| member_id(id, 0)).filter(|id| *id != out);
+    let stay = (1..=4)
+        .map(|id| member_id(NodeId(id), 0))
+        .filter(|id| *id != out);
     let wanted = Wanted {
         voters: stay.collect(),
         gone: BTreeSet::from([out]),
@@ -789,13 +791,13 @@ async fn membership_converges_across_leader_changes() {
         let voters: BTreeSet<MemberId> = leader.membership().voter_ids().collect();
         assert!(voters.len() >= 3, "{voters:?} after {steps:?}");
     }
-    assert_eq!(steps[0], Step::Add(member_id(4, 0)));
+    assert_eq!(steps[0], Step::Add(member_id(NodeId(4), 0)));
     let (leader, _) = cluster.led(0).await;
     let members: BTreeSet<MemberId> = leader.membership().nodes().map(|(id, ())| *id).collect();
     assert_eq!(members, wanted.voters);
     // The removed member may still lead, and its kill waits until nothing holds its group.
     drop(leader);
-    cluster.kill(node_of(out)).await;
+    cluster.kill(node_of(out).0).await;
     cluster.propose(0, "b").await;
     assert_eq!(cluster.agreed(0, 2).await, ["a", "b"]);
 }
@@ -806,13 +808,13 @@ async fn durable_log_rejects_another_member_id() {
     cluster.propose(0, "a").await;
     cluster.agreed(0, 1).await;
     let disk = cluster.kill(2).await;
-    let (store, mut recovered) = open(&sim(&disk), &dir(2), false);
+    let (store, mut recovered) = open(&sim(&disk), &dir(NodeId(2)), false);
     let start = RaftGroup::<TokioRuntime, Remember>::start(
-        GroupConfig::new(DURABLE, member_id(2, 1)),
+        GroupConfig::new(DURABLE, member_id(NodeId(2), 1)),
         Arc::clone(&store),
         recovered.take_raft(DURABLE),
         Remember::default(),
-        cluster.router.factory(DURABLE, member_id(2, 1)),
+        cluster.router.factory(DURABLE, member_id(NodeId(2), 1)),
     );
     let refused = start
         .await
@@ -832,16 +834,19 @@ async fn node_with_lost_log_starts_empty_and_replaces_its_old_member_id() {
     }
     cluster.agreed(0, 2).await;
     let leader = cluster.led(0).await.0.member();
-    let lost = (1..=3).find(|id| *id != node_of(leader)).unwrap();
+    let lost = (1..=3)
+        .map(NodeId)
+        .find(|id| *id != node_of(leader))
+        .unwrap();
     // The old state must not be restored from the checkpoint either.
-    cluster.node(lost).groups[0].0.checkpoint().await.unwrap();
-    let disk = cluster.kill(lost).await;
-    cluster.start_as(lost, disk, 1).await;
-    let (again, machine) = &cluster.node(lost).groups[0];
+    cluster.node(lost.0).groups[0].0.checkpoint().await.unwrap();
+    let disk = cluster.kill(lost.0).await;
+    cluster.start_as(lost.0, disk, 1).await;
+    let (again, machine) = &cluster.node(lost.0).groups[0];
     assert!(again.log().with_index(|index| index.is_empty()));
     assert_eq!(machine.count(), 0);
     let (old, new) = (member_id(lost, 0), again.member());
-    let mut voters: BTreeSet<MemberId> = (1..=3).map(|id| member_id(id, 0)).collect();
+    let mut voters: BTreeSet<MemberId> = (1..=3).map(|id| member_id(NodeId(id), 0)).collect();
     voters.remove(&old);
     voters.insert(new);
     let wanted = Wanted {
@@ -869,13 +874,13 @@ async fn node_with_lost_log_starts_empty_and_replaces_its_old_member_id() {
     let members = members.expect("committed");
     assert_eq!(members.voter_ids().collect::<BTreeSet<_>>(), voters);
     // The new member votes, so the group survives the loss of another node.
-    let other = (1..=3).find(|id| *id != lost).unwrap();
-    cluster.kill(other).await;
+    let other = (1..=3).map(NodeId).find(|id| *id != lost).unwrap();
+    cluster.kill(other.0).await;
     cluster.propose(0, "c").await;
     assert_eq!(cluster.agreed(0, 3).await, ["a", "b", "c"]);
     // A restart recovers the new log, not the dropped one.
-    let disk = cluster.kill(lost).await;
-    cluster.start_as(lost, disk, 1).await;
+    let disk = cluster.kill(lost.0).await;
+    cluster.start_as(lost.0, disk, 1).await;
     assert_eq!(cluster.agreed(0, 3).await, ["a", "b", "c"]);
 }
 
@@ -897,7 +902,7 @@ async fn forced_standalone_recovery_keeps_all_entries() {
     let disk = cluster.kill(3).await;
     // Run it twice, as after a crash that came before its completion was recorded.
     for _ in 0..2 {
-        let (store, mut recovered) = open(&sim(&disk), &dir(3), false);
+        let (store, mut recovered) = open(&sim(&disk), &dir(NodeId(3)), false);
         assert_eq!(store.stand_alone(&mut recovered).unwrap(), 2);
         let journal = Arc::downgrade(store.journal());
         store.close();
@@ -910,6 +915,6 @@ async fn forced_standalone_recovery_keeps_all_entries() {
         assert_eq!(cluster.agreed(kind, 3).await, ["a", "b", "c"]);
         let members = cluster.led(kind).await.0.committed_membership();
         let voters: Vec<MemberId> = members.expect("committed").voter_ids().collect();
-        assert_eq!(voters, [member_id(3, 0)]);
+        assert_eq!(voters, [member_id(NodeId(3), 0)]);
     }
 }

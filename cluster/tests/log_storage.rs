@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, Location, MemberId};
 use leveret_cluster::raft::checkpoint::Head;
 use leveret_cluster::raft::log_storage::{LogStorage, RaftLog};
 use leveret_cluster::raft::runtime::NodeRuntime;
@@ -23,11 +23,11 @@ use leveret_cluster::raft::snapshot::{
 };
 use leveret_cluster::raft::state_machine::{Committed, ReplicatedState, StateMachine};
 use leveret_cluster::raft::types::{
-    Body, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TokioTypes, Vote, log_id,
+    Body, Entry, LogId, Payload, SnapshotMeta, StoredMembership, Term, TokioTypes, Vote, log_id,
 };
-use leveret_cluster::{GroupId, LogStore, OpenError, RecoveredGroup, is_durable};
+use leveret_cluster::{LogStore, OpenError, RecoveredGroup, is_durable};
 use leveret_storage::disk::sim::{Fault, SimDisk};
-use leveret_storage::{JournalError, Location, NewRecord, RecordKind, Wait};
+use leveret_storage::{JournalError, NewRecord, RecordKind, Wait};
 use openraft::rt::{AsyncRuntime, Oneshot, Watch};
 use openraft::storage::{
     IOFlushed, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine,
@@ -38,7 +38,7 @@ use crate::common::*;
 type Storage = LogStorage<NodeRuntime>;
 type Answer = <<NodeRuntime as AsyncRuntime>::Oneshot as Oneshot>::Receiver<std::io::Result<()>>;
 
-const GROUPS: [GroupId; 3] = [0, 256, 512];
+const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(256), GroupId(512)];
 
 /// A small random number generator; the same seed gives the same run.
 struct Random(u64);
@@ -159,7 +159,7 @@ impl Run {
         let state = &mut self.states[group];
         match random.below(20) {
             0..=8 => {
-                let term = state.vote.map_or(1, |vote| vote.leader_id.term);
+                let term = state.vote.map_or(Term(1), |vote| vote.leader_id.term);
                 let first = state.next_index();
                 let count = 1 + random.below(4);
                 let mut entries = Vec::new();
@@ -199,10 +199,10 @@ impl Run {
                 self.open.push((group, self.history.len() - 1, done_rx));
             }
             9..=11 => {
-                let term = state.vote.map_or(1, |vote| vote.leader_id.term);
+                let term = state.vote.map_or(Term(1), |vote| vote.leader_id.term);
                 let vote = Vote {
                     committed: random.below(2) == 0,
-                    ..Vote::new(term + random.below(3), MemberId(random.below(4)))
+                    ..Vote::new(Term(term.0 + random.below(3)), MemberId(random.below(4)))
                 };
                 state.vote = Some(vote);
                 self.note();
@@ -233,7 +233,7 @@ impl Run {
                 let past = random.below(30) == 0;
                 let upto = match (past, state.entries.len()) {
                     (true, _) => log_id(
-                        state.vote.map_or(1, |vote| vote.leader_id.term),
+                        state.vote.map_or(Term(1), |vote| vote.leader_id.term),
                         state.next_index() + 5,
                     ),
                     (false, 0) => return,
@@ -474,7 +474,7 @@ fn a_read_has_at_least_one_entry_and_about_a_mebibyte() {
     let disk = SimDisk::new();
     let mut run = Run::begin(disk).expect("a new store");
     let big = |index| Entry {
-        log_id: log_id(1, index),
+        log_id: log_id(Term(1), index),
         body: Body::Normal(Payload::copied(&vec![1; 600 << 10])),
         location: Location::ZERO,
     };
@@ -519,7 +519,7 @@ fn a_read_has_at_least_one_entry_and_about_a_mebibyte() {
 fn stream_of_entries_ends_at_an_unreadable_entry() {
     let mut run = Run::begin(SimDisk::new()).expect("a new store");
     let entry = Entry {
-        log_id: log_id(1, 0),
+        log_id: log_id(Term(1), 0),
         body: Body::Normal(Payload::copied(b"payload")),
         location: Location::ZERO,
     };
@@ -544,7 +544,7 @@ fn transient_group_acknowledges_without_sync() {
     let mut answers = Vec::new();
     for group in [1, 2] {
         let entry = Entry {
-            log_id: log_id(1, 0),
+            log_id: log_id(Term(1), 0),
             body: Body::Blank,
             location: Location::ZERO,
         };
@@ -577,7 +577,7 @@ fn transient_group_acknowledges_without_sync() {
 fn truncation_barrier_carries_across_blank_entry() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
-    let mut log = storage(&store, 256, RecoveredGroup::default());
+    let mut log = storage(&store, GroupId(256), RecoveredGroup::default());
     let seen = Remember::default();
     let entry = |term, index, data: Option<&[u8]>| Entry {
         log_id: log_id(term, index),
@@ -585,18 +585,21 @@ fn truncation_barrier_carries_across_blank_entry() {
         location: Location::ZERO,
     };
     let lists = [
-        vec![entry(1, 0, Some(b"a")), entry(1, 1, Some(b"lost"))],
         vec![
-            entry(2, 1, None),
-            entry(2, 2, Some(b"b")),
-            entry(2, 3, Some(b"c")),
+            entry(Term(1), 0, Some(b"a")),
+            entry(Term(1), 1, Some(b"lost")),
+        ],
+        vec![
+            entry(Term(2), 1, None),
+            entry(Term(2), 2, Some(b"b")),
+            entry(Term(2), 3, Some(b"c")),
         ],
     ];
     for entries in lists {
         let first = entries[0].log_id.index;
         drive(&store, &disk, async {
             if first > 0 {
-                let last = Some(log_id(1, first - 1));
+                let last = Some(log_id(Term(1), first - 1));
                 log.truncate_after(last).await.expect("truncated");
             }
             let callback = IOFlushed::noop();
@@ -634,9 +637,9 @@ fn truncation_barrier_carries_across_blank_entry() {
 fn applied_entries_cannot_be_truncated() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
-    let mut log = storage(&store, 256, RecoveredGroup::default());
+    let mut log = storage(&store, GroupId(256), RecoveredGroup::default());
     let entry = |index| Entry {
-        log_id: log_id(1, index),
+        log_id: log_id(Term(1), index),
         body: Body::Blank,
         location: Location::ZERO,
     };
@@ -645,10 +648,10 @@ fn applied_entries_cannot_be_truncated() {
         let appended = log.append(entries, IOFlushed::noop()).await;
         appended.expect("appended");
         log.log().applied(3);
-        let back = log.truncate_after(Some(log_id(1, 2))).await;
+        let back = log.truncate_after(Some(log_id(Term(1), 2))).await;
         let reason = back.expect_err("applied").to_string();
         assert!(reason.contains("committed entries of group 256 after index 2"));
-        let open = log.truncate_after(Some(log_id(1, 3))).await;
+        let open = log.truncate_after(Some(log_id(Term(1), 3))).await;
         open.expect("4 was not applied");
     })
     .expect("no fault");
@@ -659,7 +662,7 @@ fn applied_entries_cannot_be_truncated() {
 fn restart_after_snapshot_skips_truncated_entries() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
-    let mut log = storage(&store, 256, RecoveredGroup::default());
+    let mut log = storage(&store, GroupId(256), RecoveredGroup::default());
     let entry = |term, index| Entry {
         log_id: log_id(term, index),
         body: Body::Blank,
@@ -667,8 +670,8 @@ fn restart_after_snapshot_skips_truncated_entries() {
     };
     let (term, _) = <NodeRuntime as AsyncRuntime>::Watch::channel(None);
     drive(&store, &disk, async {
-        let entries = (0..3).map(|index| entry(1, index));
-        let lost = (3..7).map(|index| entry(3, index));
+        let entries = (0..3).map(|index| entry(Term(1), index));
+        let lost = (3..7).map(|index| entry(Term(3), index));
         let appended = log.append(entries.chain(lost), IOFlushed::noop()).await;
         appended.expect("appended");
         let machine = StateMachine::<NodeRuntime, Remember>::new(
@@ -681,10 +684,10 @@ fn restart_after_snapshot_skips_truncated_entries() {
             term,
         );
         let (mut machine, _) = machine.await.expect("a new machine");
-        let back = log.truncate_after(Some(log_id(1, 2))).await;
+        let back = log.truncate_after(Some(log_id(Term(1), 2))).await;
         back.expect("truncated");
         let meta = SnapshotMeta {
-            last_log_id: Some(log_id(4, 4)),
+            last_log_id: Some(log_id(Term(4), 4)),
             last_membership: StoredMembership::default(),
         };
         let received = SnapshotHandle::Received(Received::new(Box::new(Bytes::new())));
@@ -695,8 +698,8 @@ fn restart_after_snapshot_skips_truncated_entries() {
     drop((log, store));
     disk.kill();
     let (_, mut recovered) = open(&sim(&disk), Path::new("n"), true);
-    let found = recovered.take_raft(256).index;
-    assert_eq!(found.last(), Some(log_id(4, 4)));
+    let found = recovered.take_raft(GroupId(256)).index;
+    assert_eq!(found.last(), Some(log_id(Term(4), 4)));
     assert_eq!(found.first_index(), 5);
 }
 
@@ -710,7 +713,7 @@ impl ReplicatedState for Moving {
         let message = Bytes::from_static(b"a message");
         let journal = self.0.journal();
         journal
-            .append(RecordKind::Relocated, 0, 256, 0, 0, message, false)
+            .append(RecordKind::Relocated, 0, GroupId(256), 0, 0, message, false)
             .expect("room");
         Vec::new()
     }
@@ -736,7 +739,7 @@ impl ReplicatedState for Moving {
 fn checkpoint_waits_until_referenced_records_are_durable() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
-    let log = storage(&store, 256, RecoveredGroup::default());
+    let log = storage(&store, GroupId(256), RecoveredGroup::default());
     let (term, _) = <NodeRuntime as AsyncRuntime>::Watch::channel(None);
     drive(&store, &disk, async {
         let machine = StateMachine::<NodeRuntime, Moving>::new(
@@ -764,18 +767,18 @@ fn checkpoint_found_at_startup_is_durable() {
         let disk = SimDisk::new();
         let applied = || {
             let (store, mut recovered) = open(&sim(&disk), Path::new("n"), true);
-            let checkpoint = recovered.take_raft(256).checkpoint;
+            let checkpoint = recovered.take_raft(GroupId(256)).checkpoint;
             (store, checkpoint.and_then(|(head, _)| head.applied))
         };
         let (store, _) = applied();
         let write = |index| {
-            let applied = Some(log_id(1, index));
+            let applied = Some(log_id(Term(1), index));
             let head = Head {
                 applied,
                 ..Head::default()
             };
             let from = store.journal().end();
-            store.write_raft_checkpoint(256, from, applied, &head.encode(b""))
+            store.write_raft_checkpoint(GroupId(256), from, applied, &head.encode(b""))
         };
         write(1).expect("no fault");
         // Fail just after the rename. The steps are: remove a leftover, create, write, sync,
@@ -785,7 +788,7 @@ fn checkpoint_found_at_startup_is_durable() {
         drop(store);
         disk.kill();
         let (store, found) = applied();
-        assert_eq!(found, Some(log_id(1, 2)));
+        assert_eq!(found, Some(log_id(Term(1), 2)));
         drop(store);
         disk.crash(seed);
         assert_eq!(applied().1, found, "seed {seed}");
@@ -808,11 +811,11 @@ fn checkpoints_are_not_read_while_another_process_may_replace_them() {
 fn entries_with_gap_are_not_written() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
-    let mut log = storage(&store, 256, RecoveredGroup::default());
+    let mut log = storage(&store, GroupId(256), RecoveredGroup::default());
     drive(&store, &disk, async {
         for (indexes, follow) in [([0, 1], true), ([3, 4], false), ([2, 4], false)] {
             let entries = indexes.map(|index| Entry {
-                log_id: log_id(1, index),
+                log_id: log_id(Term(1), index),
                 body: Body::Blank,
                 location: Location::ZERO,
             });
@@ -824,7 +827,10 @@ fn entries_with_gap_are_not_written() {
     while store.step(true) {}
     drop((log, store));
     let (_, mut recovered) = open(&sim(&disk), Path::new("n"), true);
-    assert_eq!(recovered.take_raft(256).index.last(), Some(log_id(1, 1)));
+    assert_eq!(
+        recovered.take_raft(GroupId(256)).index.last(),
+        Some(log_id(Term(1), 1))
+    );
 }
 
 /// Log appends must not block, because the same threads send heartbeats. Snapshot data must block,
@@ -848,7 +854,7 @@ fn stalled_disk_blocks_snapshot_data_but_not_log_appends() {
         let record = NewRecord {
             kind: RecordKind::Entry,
             flags: 0,
-            group: 256,
+            group: GroupId(256),
             index,
             term: 1,
             payload: payload.clone(),
@@ -873,7 +879,15 @@ fn stalled_disk_blocks_snapshot_data_but_not_log_appends() {
     let journal = Arc::clone(store.journal());
     let (done_tx, done_rx) = mpsc::channel();
     std::thread::spawn(move || {
-        let _ = journal.append(RecordKind::Relocated, 0, 256, 0, 0, Bytes::new(), false);
+        let _ = journal.append(
+            RecordKind::Relocated,
+            0,
+            GroupId(256),
+            0,
+            0,
+            Bytes::new(),
+            false,
+        );
         let _ = done_tx.send(());
     });
     let message = done_rx.recv_timeout(Duration::from_millis(100));

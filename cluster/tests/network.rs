@@ -11,13 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use clock::Clock;
 use futures_util::{StreamExt, stream};
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::peers::{Handlers, Inbound, Peers};
 use leveret_cluster::raft::group::{GroupConfig, ProposeError, RaftGroup, Role};
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
 use leveret_cluster::raft::runtime::NodeRuntime;
 use leveret_cluster::raft::types::{Payload, Term, TokioTypes, Vote, member_id, node_of};
-use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
+use leveret_cluster::{LogStore, METADATA_GROUP};
 use leveret_storage::disk::sim::SimDisk;
 use openraft::RaftNetworkFactory;
 use openraft::network::{RPCOption, RaftNetworkV2};
@@ -31,7 +31,7 @@ use crate::nodes::{LONG, Serve, all_up, bind, config, connected, peer, soon, unt
 
 type Group = Arc<RaftGroup<NodeRuntime, Remember>>;
 
-const GROUPS: [GroupId; 2] = [0, 256];
+const GROUPS: [GroupId; 2] = [GroupId(0), GroupId(256)];
 
 struct Node {
     id: u64,
@@ -61,9 +61,9 @@ impl Node {
             session: Arc::new(quiet::AnswerOffers(service.clone())),
             ..Handlers::default()
         };
-        let peers = Peers::new(config(id), handlers);
+        let peers = Peers::new(config(NodeId(id)), handlers);
         peers.listen(listener);
-        peers.set_peers((1..).zip(ports).map(|(id, port)| peer(id, *port)));
+        peers.set_peers((1..).zip(ports).map(|(id, port)| peer(NodeId(id), *port)));
         let network = Network::new(peers.clone(), network);
         let sends_offers = Arc::default();
         tokio::spawn(quiet::send_offers(
@@ -75,7 +75,7 @@ impl Node {
         let (store, mut recovered) = open(&sim(&disk), &PathBuf::from("data"), false);
         let mut groups = Vec::new();
         for group in GROUPS {
-            let member = member_id(id, 0);
+            let member = member_id(NodeId(id), 0);
             let machine = Remember::default();
             let mut config = GroupConfig::new(group, member);
             config.log_keep_bytes = 0;
@@ -137,7 +137,9 @@ impl Cluster {
         for (id, listener) in (1..).zip(listeners) {
             nodes.push(Node::start_with(id, listener, &ports, network).await);
         }
-        let members: BTreeSet<MemberId> = (1..=count as u64).map(|id| member_id(id, 0)).collect();
+        let members: BTreeSet<MemberId> = (1..=count as u64)
+            .map(|id| member_id(NodeId(id), 0))
+            .collect();
         for node in &nodes {
             for (group, _) in &node.groups {
                 let _ = group.initialize(members.clone()).await;
@@ -252,7 +254,7 @@ async fn assert_spare_follower_batches(gap: Duration, saving: u64) {
     let (cluster, _) = Cluster::of(3).await;
     let (leader, term) = cluster.led(1).await;
     let operations = || {
-        let is_follower = |node: &&Node| member_id(node.id, 0) != leader.member();
+        let is_follower = |node: &&Node| member_id(NodeId(node.id), 0) != leader.member();
         let followers = cluster.nodes.iter().filter(is_follower);
         let counts = followers.map(|node| node.disk.operations());
         counts.collect::<Vec<u64>>()
@@ -299,7 +301,7 @@ async fn survivors_elect_new_leader() {
     propose(&leader, term, b"first").await;
     let dead = node_of(leader.member());
     drop(leader);
-    let at = cluster.nodes.iter().position(|node| node.id == dead);
+    let at = cluster.nodes.iter().position(|node| node.id == dead.0);
     cluster.nodes.remove(at.expect("the leader")).stop().await;
     let (leader, term) = cluster.led(0).await;
     propose(&leader, term, b"second").await;
@@ -308,10 +310,10 @@ async fn survivors_elect_new_leader() {
     let to = cluster
         .nodes
         .iter()
-        .find(|node| member_id(node.id, 0) != leader.member());
+        .find(|node| member_id(NodeId(node.id), 0) != leader.member());
     let to = to.expect("another one");
     leader
-        .transfer_leader(member_id(to.id, 0))
+        .transfer_leader(member_id(NodeId(to.id), 0))
         .await
         .expect("a transfer");
     until("the other leads", || {
@@ -338,9 +340,13 @@ async fn former_leader_acknowledges_entries_while_a_member_hangs() {
         raft: Arc::new(Serve(serve)),
         ..Handlers::default()
     };
-    let silent = Peers::new(config(3), handlers);
+    let silent = Peers::new(config(NodeId(3)), handlers);
     silent.listen(listeners.pop().expect("three listeners"));
-    silent.set_peers((1..).zip(&cluster.ports).map(|(id, port)| peer(id, *port)));
+    silent.set_peers(
+        (1..)
+            .zip(&cluster.ports)
+            .map(|(id, port)| peer(NodeId(id), *port)),
+    );
     for (id, listener) in (1..).zip(listeners) {
         let node = Node::start_with(id, listener, &cluster.ports, network).await;
         cluster.nodes.push(node);
@@ -348,13 +354,13 @@ async fn former_leader_acknowledges_entries_while_a_member_hangs() {
     for node in &cluster.nodes {
         all_up(&node.peers).await;
     }
-    let members = (1..=3).map(|id| member_id(id, 0)).collect();
+    let members = (1..=3).map(|id| member_id(NodeId(id), 0)).collect();
     let first = &cluster.nodes[0].groups[1].0;
     first.initialize(members).await.expect("a new group");
 
     let (leader, term) = cluster.led(1).await;
     propose(&leader, term, b"first").await;
-    let successor = member_id(3 - node_of(leader.member()), 0);
+    let successor = member_id(NodeId(3 - node_of(leader.member()).0), 0);
     leader.transfer_leader(successor).await.expect("a transfer");
     let is_successor = |(group, _): (Group, Term)| group.member() == successor;
     until("the other leads", || {
@@ -372,7 +378,7 @@ async fn a_new_member_gets_a_snapshot_in_chunks() {
     let (mut cluster, mut later) = Cluster::of(2).await;
     for node in &cluster.nodes {
         until("both are up", || {
-            node.peers.state(3 - node.id).0 == leveret_cluster::peers::PeerState::Up
+            node.peers.state(NodeId(3 - node.id)).0 == leveret_cluster::peers::PeerState::Up
         })
         .await;
     }
@@ -392,7 +398,7 @@ async fn a_new_member_gets_a_snapshot_in_chunks() {
     let third = Node::start(3, later.remove(0), &cluster.ports).await;
     all_up(&third.peers).await;
     leader
-        .add_learner(member_id(3, 0))
+        .add_learner(member_id(NodeId(3), 0))
         .await
         .expect("a learner");
     cluster.nodes.push(third);
@@ -433,14 +439,14 @@ async fn outgoing_snapshots_share_rate_limit() {
     let second = Node::start(2, later.remove(0), &cluster.ports).await;
     let peers = cluster.nodes[0].peers.clone();
     until("the second is up", || {
-        peers.state(2).0 == leveret_cluster::peers::PeerState::Up
+        peers.state(NodeId(2)).0 == leveret_cluster::peers::PeerState::Up
     })
     .await;
     cluster.nodes.push(second);
     let begun = std::time::Instant::now();
     let learners = leaders
         .iter()
-        .map(|leader| leader.add_learner(member_id(2, 0)));
+        .map(|leader| leader.add_learner(member_id(NodeId(2), 0)));
     for added in futures_util::future::join_all(learners).await {
         added.expect("a learner");
     }
@@ -464,11 +470,11 @@ async fn metadata_stream_times_out_early_and_then_later() {
         raft: Arc::new(Serve(serve)),
         ..Handlers::default()
     };
-    let nodes = connected(config(1), silent).await;
-    let (leader, follower) = (member_id(1, 0), member_id(2, 0));
+    let nodes = connected(config(NodeId(1)), silent).await;
+    let (leader, follower) = (member_id(NodeId(1), 0), member_id(NodeId(2), 0));
     let network = Network::new(nodes[0].clone(), NetworkConfig::default());
     let request = || AppendEntriesRequest::<TokioTypes> {
-        vote: Vote::new_committed(1, leader),
+        vote: Vote::new_committed(Term(1), leader),
         prev_log_id: None,
         entries: Vec::new(),
         leader_commit: None,

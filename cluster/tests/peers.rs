@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{
     Handlers, Inbound, Peer, PeerEvent, PeerEvents, PeerState, Peers, PeersConfig, RequestError,
 };
@@ -51,9 +52,9 @@ async fn run_node_2(ports: &str) {
         }
     };
     let port = listener.local_addr().expect("an address").port();
-    let peers = Peers::new(config(2), Handlers::default());
+    let peers = Peers::new(config(NodeId(2)), Handlers::default());
     peers.listen(listener);
-    peers.set_peers([peer(1, ports[0])]);
+    peers.set_peers([peer(NodeId(1), ports[0])]);
     println!("\nlistens on {port} as {}", peers.me().boot);
     let _ = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await;
     peers.stop().await;
@@ -111,14 +112,14 @@ async fn next(events: &mut PeerEvents) -> PeerEvent {
 }
 
 fn is(event: &PeerEvent, kind: &str, boot: u64) -> bool {
-    format!("{event:?}").starts_with(kind) && event.node() == 2 && event.boot() == boot
+    format!("{event:?}").starts_with(kind) && event.node() == NodeId(2) && event.boot() == boot
 }
 
 /// Node 1 with a process as node 2, which is up.
 async fn with_process() -> (Peers, PeerEvents, Process, u16) {
-    let (peers, port) = node(config(1), Handlers::default()).await;
+    let (peers, port) = node(config(NodeId(1)), Handlers::default()).await;
     let process = Process::start(port, 0);
-    peers.set_peers([peer(2, process.port)]);
+    peers.set_peers([peer(NodeId(2), process.port)]);
     let mut events = peers.subscribe();
     let event = next(&mut events).await;
     assert!(is(&event, "Up", process.boot), "{event:?}");
@@ -135,8 +136,8 @@ async fn killed_process_is_detected_immediately() {
         let event = next(&mut events).await;
         times.push(killed.elapsed());
         assert!(is(&event, "Gone", process.boot), "{event:?}");
-        assert_eq!(peers.state(2).0, PeerState::Gone);
-        assert!(peers.link(2, Purpose::Raft).is_none());
+        assert_eq!(peers.state(NodeId(2)).0, PeerState::Gone);
+        assert!(peers.link(NodeId(2), Purpose::Raft).is_none());
         peers.stop().await;
     }
     times.sort_unstable();
@@ -148,15 +149,15 @@ async fn killed_process_is_detected_immediately() {
 /// listener.
 #[tokio::test]
 async fn exit_is_detected_immediately_when_listener_closes_last() {
-    let (other, behind) = node(config(2), Handlers::default()).await;
+    let (other, behind) = node(config(NodeId(2)), Handlers::default()).await;
     let (listener, port) = bind().await;
-    let mut first = config(1);
+    let mut first = config(NodeId(1));
     // Any backoff would outlast the test.
     first.timing.redial_min = 2 * LONG;
     first.timing.redial_max = 2 * LONG;
     let (peers, own) = node(first, Handlers::default()).await;
-    other.set_peers(vec![peer(1, own)]);
-    peers.set_peers(vec![peer(2, port)]);
+    other.set_peers(vec![peer(NodeId(1), own)]);
+    peers.set_peers(vec![peer(NodeId(2), port)]);
     let mut connections = tokio::task::JoinSet::new();
     // One for each purpose.
     for _ in 0..3 {
@@ -205,11 +206,11 @@ async fn paused_process_is_unreachable_after_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn aborted_link_does_not_wait_for_peer() {
     let (peers, _events, process, _) = with_process().await;
-    let link = peers.link(2, Purpose::Raft).expect("a link");
+    let link = peers.link(NodeId(2), Purpose::Raft).expect("a link");
     process.signal(Signal::STOP);
     link.sender().abort();
     until("it is given up", || {
-        let next = peers.link(2, Purpose::Raft);
+        let next = peers.link(NodeId(2), Purpose::Raft);
         next.is_none_or(|next| !next.is(&link))
     })
     .await;
@@ -226,11 +227,14 @@ async fn clean_shutdown_sends_goodbye() {
 
 #[tokio::test]
 async fn goodbye_takes_effect_before_connections_close() {
-    let nodes = connected(config(1), Handlers::default()).await;
-    let link = nodes[1].link(1, Purpose::Raft).expect("a link");
+    let nodes = connected(config(NodeId(1)), Handlers::default()).await;
+    let link = nodes[1].link(NodeId(1), Purpose::Raft).expect("a link");
     link.push(Lane::Urgent, 241, 0, Bytes::new()).expect("room");
-    until("it is gone", || nodes[0].state(2).0 == PeerState::Gone).await;
-    assert!(nodes[0].link(2, Purpose::Raft).is_some());
+    until("it is gone", || {
+        nodes[0].state(NodeId(2)).0 == PeerState::Gone
+    })
+    .await;
+    assert!(nodes[0].link(NodeId(2), Purpose::Raft).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -243,7 +247,7 @@ async fn restarted_process_is_reported_with_new_boot_number() {
     assert!(is(&event, "Gone", before), "{event:?}");
     let event = next(&mut events).await;
     assert!(is(&event, "Up", again.boot), "{event:?}");
-    assert_eq!(peers.state(2).1.expect("a peer").boot, again.boot);
+    assert_eq!(peers.state(NodeId(2)).1.expect("a peer").boot, again.boot);
 }
 
 #[tokio::test]
@@ -255,25 +259,25 @@ async fn status_is_sent_with_next_heartbeat() {
         ..Handlers::default()
     };
     let nodes = [
-        node(config(1), handlers).await,
-        node(config(2), Handlers::default()).await,
+        node(config(NodeId(1)), handlers).await,
+        node(config(NodeId(2)), Handlers::default()).await,
     ];
     nodes[1].0.set_status(Bytes::from_static(b"first"));
     introduce(&nodes);
     until("the first status", || {
         nodes[0]
             .0
-            .status(2)
+            .status(NodeId(2))
             .is_some_and(|status| status.blob == b"first"[..])
     })
     .await;
     nodes[1].0.set_status(Bytes::from_static(b"second"));
     until("the second status", || {
-        statuses.lock().last() == Some(&(2, Bytes::from_static(b"second")))
+        statuses.lock().last() == Some(&(NodeId(2), Bytes::from_static(b"second")))
     })
     .await;
     assert_eq!(
-        nodes[0].0.status(2).expect("a status").boot,
+        nodes[0].0.status(NodeId(2)).expect("a status").boot,
         nodes[1].0.me().boot
     );
 }
@@ -307,12 +311,12 @@ async fn asking() -> ([Peers; 2], leveret_cluster::peers::Link) {
         session: Arc::new(Serve(answering)),
         ..Handlers::default()
     };
-    let nodes = connected(config(1), handlers).await;
+    let nodes = connected(config(NodeId(1)), handlers).await;
     until("a session link", || {
-        nodes[0].link(2, Purpose::Session).is_some()
+        nodes[0].link(NodeId(2), Purpose::Session).is_some()
     })
     .await;
-    let link = nodes[0].link(2, Purpose::Session).expect("a link");
+    let link = nodes[0].link(NodeId(2), Purpose::Session).expect("a link");
     (nodes, link)
 }
 
@@ -354,41 +358,45 @@ async fn removed_peer_is_disconnected() {
     let (nodes, link) = asking().await;
     nodes[0].set_peers([]);
     soon(link.sender().ended()).await;
-    assert_eq!(nodes[0].state(2).0, PeerState::Unknown);
+    assert_eq!(nodes[0].state(NodeId(2)).0, PeerState::Unknown);
     // Its incoming connections are rejected too.
     until("node 2 has lost its links", || {
         Purpose::OF_MEMBERS
             .iter()
-            .all(|purpose| nodes[1].link(1, *purpose).is_none())
+            .all(|purpose| nodes[1].link(NodeId(1), *purpose).is_none())
     })
     .await;
 }
 
 #[tokio::test]
 async fn peer_is_dialled_on_announced_port() {
-    let (first, first_port) = node(config(1), Handlers::default()).await;
+    let (first, first_port) = node(config(NodeId(1)), Handlers::default()).await;
     let second = async || {
         let (listener, port) = bind().await;
         let config = PeersConfig {
             port: Some(port),
-            ..config(2)
+            ..config(NodeId(2))
         };
         let second = Peers::new(config, Handlers::default());
         second.listen(listener);
-        second.set_peers([peer(1, first_port)]);
+        second.set_peers([peer(NodeId(1), first_port)]);
         second
     };
     // Nobody listens there.
-    first.set_peers([peer(2, 1)]);
+    first.set_peers([peer(NodeId(2), 1)]);
     for _ in 0..3 {
         let second = second().await;
-        until("it is up", || first.state(2).0 == PeerState::Up).await;
+        until("it is up", || first.state(NodeId(2)).0 == PeerState::Up).await;
         // A stale port hint closes no connection.
-        let link = first.link(2, Purpose::Raft).expect("a link");
-        first.set_peers([peer(2, 1)]);
-        assert!(first.link(2, Purpose::Raft).is_some_and(|l| l.is(&link)));
+        let link = first.link(NodeId(2), Purpose::Raft).expect("a link");
+        first.set_peers([peer(NodeId(2), 1)]);
+        assert!(
+            first
+                .link(NodeId(2), Purpose::Raft)
+                .is_some_and(|l| l.is(&link))
+        );
         second.stop().await;
-        until("it is gone", || first.state(2).0 == PeerState::Gone).await;
+        until("it is gone", || first.state(NodeId(2)).0 == PeerState::Gone).await;
     }
 }
 
@@ -413,10 +421,10 @@ async fn an_urgent_frame_overtakes_a_hundred_mebibytes() {
         raft: Arc::new(Serve(counting)),
         ..Handlers::default()
     };
-    let mut sender = config(1);
+    let mut sender = config(NodeId(1));
     sender.bounds.bulk_bytes = 200 << 20;
     let nodes = connected(sender, handlers).await;
-    let link = nodes[0].link(2, Purpose::Raft).expect("a link");
+    let link = nodes[0].link(NodeId(2), Purpose::Raft).expect("a link");
     let body = Bytes::from(vec![1; 1 << 20]);
     for _ in 0..FRAMES {
         link.push(Lane::Bulk, 1, 0, body.clone()).expect("room");
@@ -432,7 +440,7 @@ async fn an_urgent_frame_overtakes_a_hundred_mebibytes() {
 async fn stop_frees_listening_address() {
     let (mut listener, port) = bind().await;
     for _ in 0..100 {
-        let peers = Peers::new(config(1), Handlers::default());
+        let peers = Peers::new(config(NodeId(1)), Handlers::default());
         peers.listen(listener);
         peers.stop().await;
         let again = tokio::net::TcpListener::bind(local(port)).await;
@@ -443,21 +451,21 @@ async fn stop_frees_listening_address() {
 /// A removed node has rejoined with the same name and a new node id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejoined_node_is_not_linked_under_old_node_id() {
-    let (one, port) = node(config(1), Handlers::default()).await;
-    let (three, its_port) = node(config(3), Handlers::default()).await;
-    three.set_peers([peer(1, port)]);
+    let (one, port) = node(config(NodeId(1)), Handlers::default()).await;
+    let (three, its_port) = node(config(NodeId(3)), Handlers::default()).await;
+    three.set_peers([peer(NodeId(1), port)]);
     let earlier = Peer {
-        node: 2,
+        node: NodeId(2),
         disk_id: None,
-        ..peer(3, its_port)
+        ..peer(NodeId(3), its_port)
     };
-    one.set_peers([earlier, peer(3, its_port)]);
-    until("the node is up", || one.state(3).0 == PeerState::Up).await;
+    one.set_peers([earlier, peer(NodeId(3), its_port)]);
+    until("the node is up", || one.state(NodeId(3)).0 == PeerState::Up).await;
     for _ in 0..100 {
-        assert!(one.link(2, Purpose::Raft).is_none());
+        assert!(one.link(NodeId(2), Purpose::Raft).is_none());
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    assert!(one.link(3, Purpose::Raft).is_some());
+    assert!(one.link(NodeId(3), Purpose::Raft).is_some());
     one.stop().await;
     three.stop().await;
 }
@@ -469,17 +477,17 @@ async fn node_whose_only_worker_is_blocked_is_reported_as_busy() {
         .enable_all()
         .build()
         .expect("a runtime");
-    let blocked = workers.spawn(nodes::node(nodes::config(1), Handlers::default()));
+    let blocked = workers.spawn(nodes::node(nodes::config(NodeId(1)), Handlers::default()));
     let pair = [
         blocked.await.expect("a node"),
-        nodes::node(nodes::config(2), Handlers::default()).await,
+        nodes::node(nodes::config(NodeId(2)), Handlers::default()).await,
     ];
     for (peers, _) in &pair {
         let started = peers.start_heartbeat_thread(std::sync::Weak::new());
         started.expect("a thread");
     }
     nodes::introduce(&pair);
-    let seen = || pair[1].0.timings().nodes.get(&1).copied();
+    let seen = || pair[1].0.timings().nodes.get(&NodeId(1)).copied();
     let is_idle = || seen().is_some_and(|node| !node.is_busy && !node.round_trip.is_zero());
     nodes::until("node 1 is measured", is_idle).await;
     let (resume, resumed) = std::sync::mpsc::channel::<()>();

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use leveret_cluster::raft::log_storage::{LogStorage, RaftLog};
 use leveret_cluster::raft::runtime::NodeRuntime;
 use leveret_cluster::raft::state_machine::StateMachine;
 use leveret_cluster::raft::types::TokioTypes;
-use leveret_cluster::{GroupId, LogStore, is_durable};
+use leveret_cluster::{LogStore, is_durable};
 use leveret_storage::disk::sim::SimDisk;
 use openraft::StorageError;
 use openraft::rt::{AsyncRuntime, Watch};
@@ -58,10 +58,10 @@ impl StoreBuilder<TokioTypes, Log, ReplicatedState, Guard> for Builder {
 
 #[test]
 fn a_durable_group_passes_the_suite() {
-    NodeRuntime::run(Suite::test_all(Builder(256))).expect("the suite");
+    NodeRuntime::run(Suite::test_all(Builder(GroupId(256)))).expect("the suite");
 }
 
 #[test]
 fn a_transient_group_passes_the_suite() {
-    NodeRuntime::run(Suite::test_all(Builder(512))).expect("the suite");
+    NodeRuntime::run(Suite::test_all(Builder(GroupId(512)))).expect("the suite");
 }

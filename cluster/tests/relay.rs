@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{
     Handlers, Inbound, PeerState, Peers, PeersConfig, RequestError, Timing,
 };
@@ -36,7 +37,7 @@ async fn broken(to: u16) -> (u16, Arc<AtomicBool>) {
     (port, whole)
 }
 
-fn impatient(node: u64, tls: Option<&Certificates>) -> PeersConfig {
+fn impatient(node: NodeId, tls: Option<&Certificates>) -> PeersConfig {
     let mut config = config(node);
     config.timing = Timing {
         straight: Duration::from_millis(100),
@@ -60,15 +61,15 @@ async fn three(tls: Option<&Certificates>) -> ([Peers; 3], Arc<AtomicBool>) {
         session: Arc::new(Serve(echo)),
         ..Handlers::default()
     };
-    let (first, first_port) = node(impatient(1, tls), Handlers::default()).await;
-    let (second, second_port) = node(impatient(2, tls), Handlers::default()).await;
-    let (third, third_port) = node(impatient(3, tls), handlers).await;
+    let (first, first_port) = node(impatient(NodeId(1), tls), Handlers::default()).await;
+    let (second, second_port) = node(impatient(NodeId(2), tls), Handlers::default()).await;
+    let (third, third_port) = node(impatient(NodeId(3), tls), handlers).await;
     let (port, whole) = broken(third_port).await;
     let known = |third_port| {
         [
-            peer(1, first_port),
-            peer(2, second_port),
-            peer(3, third_port),
+            peer(NodeId(1), first_port),
+            peer(NodeId(2), second_port),
+            peer(NodeId(3), third_port),
         ]
     };
     first.set_peers(known(port));
@@ -76,21 +77,31 @@ async fn three(tls: Option<&Certificates>) -> ([Peers; 3], Arc<AtomicBool>) {
     third.set_peers(known(third_port));
     all_up(&second).await;
     all_up(&third).await;
-    until("node 1 has node 2", || first.state(2).0 == PeerState::Up).await;
+    until("node 1 has node 2", || {
+        first.state(NodeId(2)).0 == PeerState::Up
+    })
+    .await;
     ([first, second, third], whole)
 }
 
 /// Waits for all links to node 3, and checks that it echoes a request.
 async fn asks(peers: &Peers) {
     until("there are all links", || {
-        let linked = |purpose: &Purpose| peers.link(3, *purpose).is_some();
-        Purpose::OF_MEMBERS.iter().all(linked) && peers.state(3).0 == PeerState::Up
+        let linked = |purpose: &Purpose| peers.link(NodeId(3), *purpose).is_some();
+        Purpose::OF_MEMBERS.iter().all(linked) && peers.state(NodeId(3)).0 == PeerState::Up
     })
     .await;
     let body = Bytes::from(vec![7; 5 << 20]);
     loop {
         let about = (1, 0);
-        let asked = peers.request(3, Purpose::Session, Lane::Bulk, about, body.clone(), LONG);
+        let asked = peers.request(
+            NodeId(3),
+            Purpose::Session,
+            Lane::Bulk,
+            about,
+            body.clone(),
+            LONG,
+        );
         match asked.await {
             Ok(answer) => return assert!(answer.body == body),
             // The connection is switching routes.
@@ -104,15 +115,18 @@ async fn asks(peers: &Peers) {
 
 async fn until_the_network_is_whole(tls: Option<&Certificates>) {
     let ([first, _second, third], whole) = three(tls).await;
-    assert_eq!(first.state(3).0, PeerState::Unknown);
-    first.reach_through(3, 2);
+    assert_eq!(first.state(NodeId(3)).0, PeerState::Unknown);
+    first.reach_through(NodeId(3), NodeId(2));
     asks(&first).await;
-    assert_eq!(first.through(3), Some(2));
+    assert_eq!(first.through(NodeId(3)), Some(NodeId(2)));
     whole.store(true, Ordering::Relaxed);
-    until("it is reached without it", || first.through(3).is_none()).await;
+    until("it is reached without it", || {
+        first.through(NodeId(3)).is_none()
+    })
+    .await;
     asks(&first).await;
     third.stop().await;
-    until("it is gone", || first.state(3).0 == PeerState::Gone).await;
+    until("it is gone", || first.state(NodeId(3)).0 == PeerState::Gone).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,10 +142,10 @@ async fn relay_carries_end_to_end_tls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exit_of_relayed_peer_is_detected() {
     let ([first, _second, third], _) = three(None).await;
-    first.reach_through(3, 2);
+    first.reach_through(NodeId(3), NodeId(2));
     asks(&first).await;
     third.stop().await;
-    until("it is gone", || first.state(3).0 == PeerState::Gone).await;
+    until("it is gone", || first.state(NodeId(3)).0 == PeerState::Gone).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,11 +153,11 @@ async fn failing_relay_is_abandoned() {
     let ([first, second, third], whole) = three(None).await;
     let me = third.me();
     second.set_peers([]);
-    first.reach_through(3, 2);
-    until("it is given up", || first.through(3).is_none()).await;
+    first.reach_through(NodeId(3), NodeId(2));
+    until("it is given up", || first.through(NodeId(3)).is_none()).await;
     whole.store(true, Ordering::Relaxed);
     asks(&first).await;
-    assert_eq!(first.state(3).1.expect("a peer").boot, me.boot);
+    assert_eq!(first.state(NodeId(3)).1.expect("a peer").boot, me.boot);
 }
 
 /// Node 3 connects to node 1, whose connections to node 3 are refused. There is no other node.
@@ -152,21 +166,27 @@ async fn reverse_connections_carry_requests(tls: Option<&Certificates>) {
         session: Arc::new(Serve(echo)),
         ..Handlers::default()
     };
-    let (first, first_port) = node(impatient(1, tls), Handlers::default()).await;
-    let (third, third_port) = node(impatient(3, tls), handlers).await;
+    let (first, first_port) = node(impatient(NodeId(1), tls), Handlers::default()).await;
+    let (third, third_port) = node(impatient(NodeId(3), tls), handlers).await;
     let closed = TcpSocket::new_v4().expect("a socket");
     closed.bind(local(0)).expect("a port");
     let closed_port = closed.local_addr().expect("an address").port();
-    first.set_peers([peer(3, closed_port)]);
-    third.set_peers([peer(1, first_port), peer(3, third_port)]);
+    first.set_peers([peer(NodeId(3), closed_port)]);
+    third.set_peers([peer(NodeId(1), first_port), peer(NodeId(3), third_port)]);
     all_up(&third).await;
-    until("a refusal is seen", || first.needs_reverse_connection(3)).await;
-    first.reach_through(3, 3);
+    until("a refusal is seen", || {
+        first.needs_reverse_connection(NodeId(3))
+    })
+    .await;
+    first.reach_through(NodeId(3), NodeId(3));
     asks(&first).await;
-    assert_eq!(first.through(3), Some(3));
+    assert_eq!(first.through(NodeId(3)), Some(NodeId(3)));
     third.stop().await;
-    until("it is gone", || first.state(3).0 == PeerState::Gone).await;
-    until("it is not asked", || !first.needs_reverse_connection(3)).await;
+    until("it is gone", || first.state(NodeId(3)).0 == PeerState::Gone).await;
+    until("it is not asked", || {
+        !first.needs_reverse_connection(NodeId(3))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{DialError, Handlers, PeerState, Peers, PeersConfig};
 use leveret_cluster::wire::encryption::Encryption;
 use leveret_cluster::wire::frame::{Header, OutFrame};
@@ -17,7 +18,7 @@ use tokio::net::TcpStream;
 use crate::common::report_duration;
 use crate::nodes::*;
 
-fn hello(node: u64, purpose: Purpose) -> Hello {
+fn hello(node: NodeId, purpose: Purpose) -> Hello {
     let me = me(node);
     // The nonce announces version 10, and that the node has encryption off.
     let mut nonce = [9; 32];
@@ -34,7 +35,7 @@ fn hello(node: u64, purpose: Purpose) -> Hello {
 }
 
 /// The configuration of a node that has encryption off.
-fn plain(node: u64) -> PeersConfig {
+fn plain(node: NodeId) -> PeersConfig {
     PeersConfig {
         encryption: Encryption::Off,
         ..config(node)
@@ -62,7 +63,7 @@ async fn victim(config: PeersConfig) -> (Peers, u16, Arc<AtomicUsize>) {
     };
     let (peers, port) = node(config, handlers).await;
     // Nothing listens on that port: only incoming connections are tested.
-    peers.set_peers([peer(2, 1)]);
+    peers.set_peers([peer(NodeId(2), 1)]);
     (peers, port, served)
 }
 
@@ -91,7 +92,7 @@ async fn shake(port: u16, hello: &Hello) -> Result<Join<ReadHalf, WriteHalf>, Ha
 
 /// Asserts that a valid peer can still connect.
 async fn still_works(port: u16, served: &AtomicUsize) {
-    let stream = shake(port, &hello(2, Purpose::Session))
+    let stream = shake(port, &hello(NodeId(2), Purpose::Session))
         .await
         .expect("a peer");
     until("the peer is served", || served.load(Ordering::Relaxed) == 1).await;
@@ -101,9 +102,9 @@ async fn still_works(port: u16, served: &AtomicUsize) {
 
 #[tokio::test]
 async fn wrong_cookie_gets_no_proof_or_verdict() {
-    let (_peers, port, served) = victim(plain(1)).await;
+    let (_peers, port, served) = victim(plain(NodeId(1))).await;
     let mut stream = dial(port).await;
-    let first = hello(2, Purpose::Raft).encode();
+    let first = hello(NodeId(2), Purpose::Raft).encode();
     stream.write_all(&first).await.expect("room");
     let mut theirs = vec![0; 2];
     stream.read_exact(&mut theirs).await.expect("their length");
@@ -122,10 +123,12 @@ async fn wrong_cookie_gets_no_proof_or_verdict() {
 
     let other = PeersConfig {
         cookie: Cookie::new("a guess"),
-        ..config(2)
+        ..config(NodeId(2))
     };
     let guessing = Peers::new(other, Handlers::default());
-    let asked = guessing.ask(&address(1, port), 1, Vec::new(), LONG).await;
+    let asked = guessing
+        .ask(&address(NodeId(1), port), 1, Vec::new(), LONG)
+        .await;
     assert!(
         matches!(&asked, Err(DialError::Handshake(HandshakeError::Stream(_)))),
         "{asked:?}"
@@ -135,10 +138,10 @@ async fn wrong_cookie_gets_no_proof_or_verdict() {
 
 #[tokio::test]
 async fn proof_cannot_be_replayed() {
-    let (_peers, port, served) = victim(plain(1)).await;
+    let (_peers, port, served) = victim(plain(NodeId(1))).await;
     // Record a valid handshake, as an eavesdropper would.
     let mut stream = dial(port).await;
-    let mine = hello(2, Purpose::Session).encode();
+    let mine = hello(NodeId(2), Purpose::Session).encode();
     stream.write_all(&mine).await.expect("room");
     let mut theirs = vec![0; 2];
     stream.read_exact(&mut theirs).await.expect("their length");
@@ -175,7 +178,7 @@ async fn proof_cannot_be_replayed() {
 
 #[tokio::test]
 async fn garbage_and_huge_lengths_are_closed() {
-    let (_peers, port, served) = victim(plain(1)).await;
+    let (_peers, port, served) = victim(plain(NodeId(1))).await;
     let requests: [&[u8]; 5] = [
         b"GET / HTTP/1.1\r\nHost: example\r\n\r\n",
         b"AMQP\0\0\x09\x01",
@@ -202,7 +205,9 @@ async fn garbage_and_huge_lengths_are_closed() {
     let mut flags = good.clone();
     flags[5] = 0x80;
     for bad in [checksum, huge, flags] {
-        let mut stream = shake(port, &hello(2, Purpose::Raft)).await.expect("a peer");
+        let mut stream = shake(port, &hello(NodeId(2), Purpose::Raft))
+            .await
+            .expect("a peer");
         stream.write_all(&good).await.expect("room");
         until("it is served", || served.load(Ordering::Relaxed) == 1).await;
         stream.write_all(&bad).await.expect("room");
@@ -214,8 +219,8 @@ async fn garbage_and_huge_lengths_are_closed() {
 
 #[tokio::test]
 async fn rejected_peer_gets_reason() {
-    let (peers, port, served) = victim(plain(1)).await;
-    let good = hello(2, Purpose::Raft);
+    let (peers, port, served) = victim(plain(NodeId(1))).await;
+    let good = hello(NodeId(2), Purpose::Raft);
     let cases = [
         (
             Hello {
@@ -233,14 +238,14 @@ async fn rejected_peer_gets_reason() {
         ),
         (
             Hello {
-                node: 7,
+                node: NodeId(7),
                 ..good.clone()
             },
             "has no member with node id 7",
         ),
         (
             Hello {
-                name: name(5),
+                name: name(NodeId(5)),
                 ..good.clone()
             },
             "node id 2 belongs to n2@127.0.0.1",
@@ -262,7 +267,7 @@ async fn rejected_peer_gets_reason() {
         ),
         (
             Hello {
-                name: name(1),
+                name: name(NodeId(1)),
                 ..good.clone()
             },
             "both nodes are named n1@127.0.0.1",
@@ -284,9 +289,9 @@ async fn rejected_peer_gets_reason() {
 
 #[tokio::test]
 async fn release_that_cannot_encrypt_is_refused_unless_encryption_is_off() {
-    let mut tool = hello(3, Purpose::Founding);
+    let mut tool = hello(NodeId(3), Purpose::Founding);
     tool.nonce[..12].copy_from_slice(b"VERSIONS\x09\0\x09\0");
-    for (config, is_refused) in [(config(1), true), (plain(1), false)] {
+    for (config, is_refused) in [(config(NodeId(1)), true), (plain(NodeId(1)), false)] {
         let (_peers, port, _) = victim(config).await;
         let refusal = shake(port, &tool)
             .await
@@ -299,16 +304,18 @@ async fn release_that_cannot_encrypt_is_refused_unless_encryption_is_off() {
 
 #[tokio::test]
 async fn wrong_node_at_address_is_rejected() {
-    let nodes = connected(config(1), Handlers::default()).await;
-    let (third, port) = node(config(3), Handlers::default()).await;
-    third.set_peers([peer(1, 1), peer(2, 1)]);
+    let nodes = connected(config(NodeId(1)), Handlers::default()).await;
+    let (third, port) = node(config(NodeId(3)), Handlers::default()).await;
+    third.set_peers([peer(NodeId(1), 1), peer(NodeId(2), 1)]);
     // Node 1 believes that node 2 is where node 3 listens.
     let one = &nodes[0];
     one.set_peers([]);
-    one.set_peers([peer(2, port), peer(3, port)]);
-    until("node 3 is up", || one.state(3).0 == PeerState::Up).await;
-    assert!(one.link(2, Purpose::Raft).is_none());
-    let asked = one.ask(&address(2, port), 1, Vec::new(), LONG).await;
+    one.set_peers([peer(NodeId(2), port), peer(NodeId(3), port)]);
+    until("node 3 is up", || one.state(NodeId(3)).0 == PeerState::Up).await;
+    assert!(one.link(NodeId(2), Purpose::Raft).is_none());
+    let asked = one
+        .ask(&address(NodeId(2), port), 1, Vec::new(), LONG)
+        .await;
     let Err(DialError::Handshake(HandshakeError::Unfit { reason, .. })) = asked else {
         panic!("{asked:?}");
     };
@@ -319,7 +326,7 @@ async fn wrong_node_at_address_is_rejected() {
 async fn slow_handshakes_end_and_are_bounded() {
     let slow = PeersConfig {
         timing: short(),
-        ..plain(1)
+        ..plain(NodeId(1))
     };
     let (_peers, port, served) = victim(slow).await;
     let begin = std::time::Instant::now();
@@ -345,10 +352,12 @@ async fn slow_handshakes_end_and_are_bounded() {
 async fn idle_connection_is_closed() {
     let slow = PeersConfig {
         timing: short(),
-        ..plain(1)
+        ..plain(NodeId(1))
     };
     let (_peers, port, served) = victim(slow).await;
-    let mut stream = shake(port, &hello(2, Purpose::Raft)).await.expect("a peer");
+    let mut stream = shake(port, &hello(NodeId(2), Purpose::Raft))
+        .await
+        .expect("a peer");
     until("it is served", || served.load(Ordering::Relaxed) == 1).await;
     // A partial frame does not keep the connection open.
     stream.write_all(&[0; 10]).await.expect("room");
@@ -366,15 +375,15 @@ async fn tls_requires_certificates_on_both_sides() {
         encryption,
         ..config(node)
     };
-    let (one, first) = node(with(1, ours.tls("127.0.0.1")), Handlers::default()).await;
-    let (two, second) = node(with(2, ours.tls("127.0.0.1")), Handlers::default()).await;
+    let (one, first) = node(with(NodeId(1), ours.tls("127.0.0.1")), Handlers::default()).await;
+    let (two, second) = node(with(NodeId(2), ours.tls("127.0.0.1")), Handlers::default()).await;
     for peers in [&one, &two] {
-        peers.set_peers([peer(1, first), peer(2, second)]);
+        peers.set_peers([peer(NodeId(1), first), peer(NodeId(2), second)]);
     }
     all_up(&one).await;
     all_up(&two).await;
     // Frames larger than a TLS record.
-    let link = one.link(2, Purpose::Raft).expect("a link");
+    let link = one.link(NodeId(2), Purpose::Raft).expect("a link");
     link.push(
         leveret_cluster::wire::sender::Lane::Bulk,
         1,
@@ -386,29 +395,41 @@ async fn tls_requires_certificates_on_both_sides() {
     soon(link.sender().ended()).await;
 
     let strangers = [
-        ("no TLS", with(3, Encryption::Off)),
-        ("another authority", with(3, others.tls("127.0.0.1"))),
+        ("no TLS", with(NodeId(3), Encryption::Off)),
+        (
+            "another authority",
+            with(NodeId(3), others.tls("127.0.0.1")),
+        ),
     ];
     for (what, stranger) in strangers {
         let asking = Peers::new(stranger, Handlers::default());
-        let asked = asking.ask(&address(1, first), 1, Vec::new(), LONG).await;
+        let asked = asking
+            .ask(&address(NodeId(1), first), 1, Vec::new(), LONG)
+            .await;
         assert!(
             matches!(asked, Err(DialError::Handshake(_))),
             "{what}: {asked:?}"
         );
     }
     // A node whose certificate names another host can dial, but cannot be dialled.
-    let (_four, fourth) = node(with(4, ours.tls("example")), Handlers::default()).await;
-    let asked = one.ask(&address(4, fourth), 1, Vec::new(), LONG).await;
+    let (_four, fourth) = node(with(NodeId(4), ours.tls("example")), Handlers::default()).await;
+    let asked = one
+        .ask(&address(NodeId(4), fourth), 1, Vec::new(), LONG)
+        .await;
     assert!(
         matches!(asked, Err(DialError::Handshake(HandshakeError::Stream(_)))),
         "{asked:?}"
     );
-    let plain = Peers::new(plain(5), Handlers::default());
+    let plain = Peers::new(plain(NodeId(5)), Handlers::default());
     let (listener, fifth) = bind().await;
     plain.listen(listener);
     let asked = one
-        .ask(&address(5, fifth), 1, Vec::new(), Duration::from_secs(20))
+        .ask(
+            &address(NodeId(5), fifth),
+            1,
+            Vec::new(),
+            Duration::from_secs(20),
+        )
         .await;
     assert!(asked.is_err(), "a plain peer is not taken");
 }

@@ -18,8 +18,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::disk::HostDisk;
-use leveret_storage::{Journal, JournalConfig, Location, RecordKind, Verify};
+use leveret_storage::{Journal, JournalConfig, RecordKind, Verify};
 use parking_lot::{Condvar, Mutex};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
@@ -78,7 +79,15 @@ fn flood(dir: &str, bytes: u64, megabytes: u64, remove: bool) -> Outcome {
     let count = (megabytes << 20) / bytes;
     let (start, cpu_start) = (Instant::now(), cpu());
     for index in 0..count {
-        journal.append(RecordKind::Entry, 0, 1, index, 1, payload.clone(), false)?;
+        journal.append(
+            RecordKind::Entry,
+            0,
+            GroupId(1),
+            index,
+            1,
+            payload.clone(),
+            false,
+        )?;
         if remove && index % 10_000 == 0 {
             for segment in journal.segments().iter().rev().skip(4) {
                 journal.remove_segment(segment.id)?;
@@ -118,7 +127,15 @@ fn commit(dir: &str, bytes: u64, commits: u64) -> Outcome {
     let cpu_start = cpu();
     for index in 0..commits {
         let start = Instant::now();
-        let location = journal.append(RecordKind::Entry, 0, 1, index, 1, payload.clone(), true)?;
+        let location = journal.append(
+            RecordKind::Entry,
+            0,
+            GroupId(1),
+            index,
+            1,
+            payload.clone(),
+            true,
+        )?;
         let mut durable = gate.0.lock();
         while *durable <= location {
             gate.1.wait(&mut durable);

@@ -15,8 +15,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 
-use crate::Location;
 use crate::disk::Disk;
 use crate::error::Damage;
 
@@ -40,7 +40,7 @@ pub struct Covers {
     /// The exclusive end of the covered records. Replay starts here.
     pub location: Location,
     /// The group whose state the checkpoint holds.
-    pub group: u32,
+    pub group: GroupId,
     /// The last log index that the state includes.
     pub index: u64,
     /// The term of the entry at `index`.
@@ -220,7 +220,7 @@ fn encode_header(covers: &Covers, data: &[u8]) -> [u8; HEADER_BYTES] {
     out[0..8].copy_from_slice(&MAGIC);
     out[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     out[16..32].copy_from_slice(&covers.journal);
-    out[32..40].copy_from_slice(&covers.location.to_u64().to_le_bytes());
+    out[32..40].copy_from_slice(&covers.location.0.to_le_bytes());
     out[40..44].copy_from_slice(&covers.group.to_le_bytes());
     out[48..56].copy_from_slice(&covers.index.to_le_bytes());
     out[56..64].copy_from_slice(&covers.term.to_le_bytes());
@@ -279,8 +279,8 @@ pub fn decode(bytes: Bytes, path: &Path) -> Result<Checkpoint, CheckpointError> 
     journal.copy_from_slice(&header[16..32]);
     let covers = Covers {
         journal,
-        location: Location::from_u64(u64_at(32)),
-        group: u32_at(40),
+        location: Location(u64_at(32)),
+        group: GroupId(u32_at(40)),
         index: u64_at(48),
         term: u64_at(56),
     };

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::Location;
+use leveret_bytes::Location;
 
 /// The error of a replay callback, returned inside [`JournalError::Replay`].
 pub type ReplayError = Box<dyn std::error::Error + Send + Sync>;

@@ -6,13 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 
 use crate::disk::Disk;
 use crate::disk::sim::SimDisk;
 use crate::index_file::IndexFile;
 use crate::journal::segment::{Identity, SEGMENT_HEADER_BYTES, encode_header, segment_path};
 use crate::record::{self, ALIGN_BYTES, FLAG_CONTINUES, FLAG_MORE, HEADER_BYTES};
-use crate::{Journal, JournalConfig, JournalError, Location, Record, RecordKind, checkpoint};
+use crate::{Journal, JournalConfig, JournalError, Record, RecordKind, checkpoint};
 
 const UUID: [u8; 16] = *b"fuzzed journal!!";
 const SEGMENT_BYTES: usize = 16 << 10;
@@ -72,7 +73,7 @@ pub fn recovery(data: &[u8]) {
     let walked: Vec<Record> = journal.walk(Location::ZERO).map_while(Result::ok).collect();
     assert_eq!(without_interrupted_units(walked), found);
     let payload = Bytes::from_static(b"appended");
-    let appended = journal.append(RecordKind::Entry, 4, 2, 3, 4, payload, true);
+    let appended = journal.append(RecordKind::Entry, 4, GroupId(2), 3, 4, payload, true);
     let appended = appended
         .ok()
         .filter(|_| journal.wait_durable(journal.end()).is_ok());
@@ -140,7 +141,7 @@ fn checkpoint_file(data: &[u8]) {
 fn index_file(data: &[u8]) {
     let (disk, dir) = (SimDisk::new(), Path::new(""));
     let blocks: Vec<&[u8]> = data.chunks(50).collect();
-    let Ok(file) = IndexFile::write(&disk, dir, [0; 16], (1, 1), &blocks) else {
+    let Ok(file) = IndexFile::write(&disk, dir, [0; 16], (GroupId(1), 1), &blocks) else {
         return;
     };
     for (slot, block) in (0..).zip(&blocks) {

@@ -9,9 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leveret_bytes::{GroupId, Location};
+
+use crate::Damage;
 use crate::checkpoint::{self, CheckpointError, Covers, HEADER_BYTES, failed};
 use crate::disk::{Advice, Disk, DiskFile};
-use crate::{Damage, Location};
 
 /// The number of data stripes.
 const STRIPES: usize = 8;
@@ -26,7 +28,7 @@ const STRIPE_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IndexId {
     /// The group whose checkpoint may refer to the file.
-    pub group: u32,
+    pub group: GroupId,
     /// A counter in the high half and a checksum of the blocks in the low half. A checkpoint thus
     /// cannot mistake another file for the one that it names.
     pub number: u64,
@@ -42,7 +44,7 @@ impl IndexId {
     pub fn parse(name: &str) -> Option<IndexId> {
         let (group, number) = name.strip_prefix("index-")?.split_once('-')?;
         let id = IndexId {
-            group: group.parse().ok()?,
+            group: group.parse().map(GroupId).ok()?,
             number: u64::from_str_radix(number, 16).ok()?,
         };
         (id.name() == name).then_some(id)
@@ -89,7 +91,7 @@ impl IndexFile {
         disk: &dyn Disk,
         dir: &Path,
         journal: [u8; 16],
-        (group, counter): (u32, u32),
+        (group, counter): (GroupId, u32),
         blocks: &[&[u8]],
     ) -> Result<IndexFile, CheckpointError> {
         let bytes: usize = blocks.iter().map(|block| FRAME_BYTES + block.len()).sum();
@@ -315,7 +317,7 @@ mod tests {
     fn written(disk: &SimDisk) -> IndexFile {
         let blocks = blocks();
         let blocks: Vec<&[u8]> = blocks.iter().map(Vec::as_slice).collect();
-        IndexFile::write(disk, Path::new("d"), [0; 16], (3, 1), &blocks).expect("no fault")
+        IndexFile::write(disk, Path::new("d"), [0; 16], (GroupId(3), 1), &blocks).expect("no fault")
     }
 
     fn opened(disk: &SimDisk, id: IndexId) -> Result<Vec<Vec<u8>>, CheckpointError> {

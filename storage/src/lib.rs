@@ -17,7 +17,6 @@ mod error;
 pub mod fuzzing;
 pub mod index_file;
 mod journal;
-mod location;
 pub mod record;
 mod reserve;
 
@@ -33,6 +32,5 @@ pub use journal::stats::{Histogram, HistogramCell, JournalStats};
 pub use journal::walk::{Verify, Walk};
 pub use journal::writer::set_writer_sleep_hook;
 pub use journal::{Journal, Progress, offline};
-pub use location::Location;
 pub use record::{Record, RecordHeader, RecordKind};
 pub use reserve::{maintain_reserve, release_start_reserve};

@@ -17,8 +17,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-
-use crate::Location;
+use leveret_bytes::{GroupId, Location};
 
 /// The size of a record header.
 pub const HEADER_BYTES: usize = 40;
@@ -101,7 +100,7 @@ pub struct RecordHeader {
     /// Caller-defined flags, except for `FLAGS_RESERVED`.
     pub flags: u8,
     /// The group that owns the record.
-    pub group: u32,
+    pub group: GroupId,
     /// The group's log index, or another value that the kind defines.
     pub index: u64,
     /// The group's term.
@@ -165,7 +164,7 @@ pub(crate) fn segment_seed(journal: &[u8; 16], segment: u32) -> u32 {
 pub(crate) struct RawHeader {
     pub kind: RecordKind,
     pub flags: u8,
-    pub group: u32,
+    pub group: GroupId,
     pub index: u64,
     pub term: u64,
     pub len: u32,
@@ -272,7 +271,7 @@ pub(crate) fn parse_header_at(
     let header = RecordHeader {
         kind,
         flags: header[13],
-        group: field!(header, 16, u32),
+        group: GroupId(field!(header, 16, u32)),
         index: field!(header, 24, u64),
         term: field!(header, 32, u64),
         len,
@@ -363,7 +362,7 @@ mod tests {
         let raw = RawHeader {
             kind: RecordKind::Entry,
             flags: 3,
-            group: 7,
+            group: GroupId(7),
             index: 0x0102_0304_0506_0708,
             term: 9,
             len: payload.len() as u32,

@@ -162,9 +162,11 @@ fn restore(disk: &dyn Disk, data_dir: &Path, path: &Path, bytes: u64) -> io::Res
 mod tests {
     use std::sync::Arc;
 
+    use leveret_bytes::{GroupId, Location};
+
     use super::*;
     use crate::disk::sim::SimDisk;
-    use crate::{JournalConfig, Location, RecordKind};
+    use crate::{JournalConfig, RecordKind};
 
     #[test]
     fn journal_on_a_full_copy_on_write_disk_works_only_with_the_reserve() {
@@ -179,7 +181,15 @@ mod tests {
                 Journal::open_manual(config, disk, events, Location::ZERO, &mut |_| Ok(())).unwrap()
             };
             let append = |journal: &Journal| {
-                journal.append(RecordKind::Entry, 0, 1, 1, 0, vec![1; 10_000].into(), true)?;
+                journal.append(
+                    RecordKind::Entry,
+                    0,
+                    GroupId(1),
+                    1,
+                    0,
+                    vec![1; 10_000].into(),
+                    true,
+                )?;
                 journal.wait_durable(journal.end())
             };
             let fill = || {

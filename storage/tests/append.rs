@@ -7,9 +7,10 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
-use leveret_storage::{Journal, Location, NewRecord, RecordKind, SyncPolicy, Wait};
+use leveret_storage::{Journal, NewRecord, RecordKind, SyncPolicy, Wait};
 use parking_lot::Mutex;
 
 use crate::common::*;
@@ -22,7 +23,7 @@ fn an_append_that_waits_for_the_write_is_written_and_not_synced() {
         let new = |index| NewRecord {
             kind: RecordKind::Entry,
             flags: 0,
-            group: 300,
+            group: GroupId(300),
             index,
             term: 1,
             payload: Bytes::from_static(b"abc"),
@@ -192,7 +193,7 @@ fn checksums_of_callers_are_valid_across_segments() {
             let body = payload(locations.len() as u64, 2100);
             locations.push(
                 journal
-                    .append(RecordKind::Entry, 0, 1, 1, 0, body, true)
+                    .append(RecordKind::Entry, 0, GroupId(1), 1, 0, body, true)
                     .unwrap(),
             );
             journal.step(true);

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use bytes::Bytes;
-use leveret_storage::Location;
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
@@ -15,7 +15,7 @@ fn covers(index: u64) -> Covers {
     Covers {
         journal: UUID,
         location: Location::new(2, 4096),
-        group: 1,
+        group: GroupId(1),
         index,
         term: 3,
     }

@@ -6,9 +6,10 @@ mod common;
 use std::collections::VecDeque;
 
 use common::*;
+use leveret_bytes::Location;
+use leveret_storage::Journal;
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use leveret_storage::record::{FLAG_CONTINUES, FLAG_MORE};
-use leveret_storage::{Journal, Location};
 use proptest::prelude::*;
 
 /// A reference model of the records that the journal may hold.

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
-use leveret_storage::{JournalError, Location, RecordKind, SyncPolicy};
+use leveret_storage::{JournalError, RecordKind, SyncPolicy};
 
 use crate::common::*;
 
@@ -308,7 +309,7 @@ fn record_inside_a_payload_does_not_prove_durability() {
     let stolen = Bytes::copy_from_slice(&content[4096..first.end().offset() as usize]);
     let carrier = opened
         .journal
-        .append(RecordKind::Entry, 0, 0, 0, 0, stolen, true)
+        .append(RecordKind::Entry, 0, GroupId(0), 0, 0, stolen, true)
         .unwrap();
     opened.journal.step(false);
     drop(opened);
@@ -468,7 +469,7 @@ fn a_patched_journal_opens_with_all_intact_records() {
         found.patch().unwrap();
         disk.crash(0);
         let mut opened = open_sim(&disk, covered.from).unwrap();
-        opened.records.retain(|record| record.group != u32::MAX);
+        opened.records.retain(|record| record.group != GroupId::MAX);
         assert_eq!(opened.records, expected, "{kind} at {id}:{at}");
         assert!(opened.report.end >= covered.end);
     }
@@ -502,7 +503,7 @@ fn a_patch_keeps_the_intact_records_of_a_unit_whose_end_is_missing() {
         let found = survey(&disk, Path::new("j"), covered).unwrap();
         found.patch().unwrap();
         let mut records = open_sim(&disk, Location::ZERO).unwrap().records;
-        records.retain(|record| record.group != u32::MAX);
+        records.retain(|record| record.group != GroupId::MAX);
         let found = Vec::from_iter(records.iter().map(|record| record.location));
         let all = kept.iter().map(|record| record.location);
         let intact = all.filter(|at| *at < cut || at.segment() > cut.segment());
@@ -562,7 +563,7 @@ fn unreadable_block_refuses_the_start_only_if_a_patch_repairs_it() {
         found.patch().unwrap();
         let opened = open_sim(&disk, Location::ZERO);
         let mut records = opened.unwrap_or_else(|e| panic!("{id}:{at}: {e}")).records;
-        records.retain(|record| record.group != u32::MAX);
+        records.retain(|record| record.group != GroupId::MAX);
         assert_eq!(records, expected, "{id}:{at}");
     }
     assert!(harmless > 0, "some blocks are behind the last record");

@@ -5,9 +5,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use leveret_bytes::Location;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
-use leveret_storage::{AppendError, Journal, JournalError, Location, SyncPolicy};
+use leveret_storage::{AppendError, Journal, JournalError, SyncPolicy};
 
 use crate::common::*;
 

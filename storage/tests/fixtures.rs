@@ -8,8 +8,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, Location};
+use leveret_storage::checkpoint;
 use leveret_storage::disk::{Disk, HostDisk};
-use leveret_storage::{Location, checkpoint};
 
 use crate::common::*;
 
@@ -28,7 +29,7 @@ fn covers() -> checkpoint::Covers {
     checkpoint::Covers {
         journal: UUID,
         location: Location::new(1, 4096),
-        group: 3,
+        group: GroupId(3),
         index: 4,
         term: 5,
     }

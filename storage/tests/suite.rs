@@ -5,8 +5,9 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::{
-    AppendError, Journal, JournalError, Location, ReadError, RecordKind, SyncPolicy, Verify,
+    AppendError, Journal, JournalError, ReadError, RecordKind, SyncPolicy, Verify,
 };
 
 use crate::common::*;
@@ -144,12 +145,18 @@ fn many_appenders_share_syncs_and_keep_their_order() {
                     for index in 0..500 {
                         let payload = payload(index, (index % 300) as usize);
                         let at = journal
-                            .append(RecordKind::Entry, 0, group, index, 0, payload, true)
+                            .append(
+                                RecordKind::Entry,
+                                0,
+                                GroupId(group),
+                                index,
+                                0,
+                                payload,
+                                true,
+                            )
                             .unwrap();
                         if index % 100 == 0 {
-                            journal
-                                .wait_durable(Location::from_u64(at.to_u64() + 1))
-                                .unwrap();
+                            journal.wait_durable(Location(at.0 + 1)).unwrap();
                             assert!(journal.durable() > at);
                         }
                         assert_eq!(journal.read(at).unwrap().header.index, index);
@@ -160,8 +167,8 @@ fn many_appenders_share_syncs_and_keep_their_order() {
         let mut next = [0; 4];
         for record in journal.walk(Location::ZERO) {
             let header = record.unwrap().header;
-            assert_eq!(header.index, next[header.group as usize]);
-            next[header.group as usize] += 1;
+            assert_eq!(header.index, next[header.group.0 as usize]);
+            next[header.group.0 as usize] += 1;
         }
         assert_eq!(next, [500; 4]);
         assert!(journal.stats().syncs < 2000, "{:?}", journal.stats());
@@ -262,10 +269,10 @@ fn invalid_appends_reads_and_settings_are_rejected() {
     on_each_disk(|disk, dir| {
         let opened = open_as(&config(dir), disk, Location::ZERO, false).unwrap();
         let journal = &opened.journal;
-        let refused = journal.append(RecordKind::Seal, 0, 0, 0, 0, Bytes::new(), false);
+        let refused = journal.append(RecordKind::Seal, 0, GroupId(0), 0, 0, Bytes::new(), false);
         assert_eq!(refused, Err(AppendError::ReservedKind(14)));
         let large = Bytes::from(vec![0; (256 << 20) + 1]);
-        let refused = journal.append(RecordKind::Entry, 0, 0, 0, 0, large, false);
+        let refused = journal.append(RecordKind::Entry, 0, GroupId(0), 0, 0, large, false);
         assert_eq!(refused, Err(AppendError::TooLarge((256 << 20) + 1)));
         let at = append(journal, 1, 50, true).unwrap();
         let inside = Location::new(1, at.location.offset() + 8);

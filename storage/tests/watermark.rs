@@ -4,10 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::Location;
+use leveret_storage::Journal;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use leveret_storage::offline::{Covered, read_watermark, survey};
-use leveret_storage::{Journal, Location};
 
 use crate::common::{Kept, UUID, append, append_unit, config, open_as, open_sim, segment_file};
 

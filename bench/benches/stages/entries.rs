@@ -4,12 +4,13 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use criterion::{Criterion, Throughput, criterion_group};
+use leveret_bytes::{NodeId, QueueId};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{BatchBuilder, EntryBuf, EntryBuilder, NewMessage, SessionId, entry::batch};
 
 /// Messages of an entry.
 pub const MESSAGES: usize = 100;
-const QUEUE: u64 = 5;
+const QUEUE: QueueId = QueueId(5);
 
 criterion_group!(stage, write, read, batches);
 
@@ -62,7 +63,10 @@ fn read(c: &mut Criterion) {
 
 /// What a mirrored group proposes: entries of several sessions in one.
 fn batches(c: &mut Criterion) {
-    let session = SessionId { node: 1, boot: 1 };
+    let session = SessionId {
+        node: NodeId(1),
+        boot: 1,
+    };
     let entry = filled(100).finish(None);
     let written = || {
         let mut batch = BatchBuilder::default();

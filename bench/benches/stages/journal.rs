@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group};
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::disk::HostDisk;
-use leveret_storage::{Journal, JournalConfig, Location, RecordKind};
+use leveret_storage::{Journal, JournalConfig, RecordKind};
 
 const PAYLOAD: usize = 1024;
 const RECORDS: u64 = 10_000;
@@ -34,7 +35,15 @@ fn open(folder: &Path) -> (Arc<Journal>, u64) {
 
 fn put(journal: &Journal, index: u64, payload: &Bytes, sync: bool) -> Location {
     journal
-        .append(RecordKind::Entry, 0, 1, index, 1, payload.clone(), sync)
+        .append(
+            RecordKind::Entry,
+            0,
+            GroupId(1),
+            index,
+            1,
+            payload.clone(),
+            sync,
+        )
         .unwrap()
 }
 

@@ -3,14 +3,15 @@
 use std::sync::{Arc, Mutex};
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group};
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_queue::{
-    ConsumerSpec, Delivery, Effects, EntryBuilder, Link, Location, Machine, NoStore, Settings,
-    UnackedRange, Waiter,
+    ConsumerSpec, Delivery, Effects, EntryBuilder, Link, Machine, NoStore, Settings, UnackedRange,
+    Waiter,
 };
 
 use crate::entries::{MESSAGES, filled};
 
-const QUEUE: u64 = 5;
+const QUEUE: QueueId = QueueId(5);
 
 criterion_group!(stage, waiting, delivered);
 
@@ -39,7 +40,7 @@ impl Link for Sink {
 }
 
 fn machine() -> Machine {
-    let mut machine = Machine::new(1);
+    let mut machine = Machine::new(GroupId(1));
     machine.create(QUEUE, Settings::default(), 0);
     machine
 }

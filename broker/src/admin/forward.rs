@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use leveret_audit::Origin;
+use leveret_bytes::NodeId;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::parts::{self, Cursor};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
@@ -123,7 +124,7 @@ pub fn forward_if_remote(
 /// Writes the rest of a peer's output. It asks for each part once `out` has taken the previous one.
 fn pass_on_parts(
     node: &Node,
-    peer: u64,
+    peer: NodeId,
     mut cursor: Cursor,
     out: &mut dyn Write,
 ) -> io::Result<()> {

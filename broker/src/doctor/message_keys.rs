@@ -15,7 +15,7 @@ pub(super) fn gather(node: &Node, window_s: u64, shows_keys: bool, facts: &mut F
             .chain(rules.key_delivery_rate);
         facts
             .delivery_rates
-            .extend(rates.reduce(f64::min).map(|rate| (queue.id.0, rate)));
+            .extend(rates.reduce(f64::min).map(|rate| (queue.id, rate)));
     }
     drop(topology);
     if !has_keys {

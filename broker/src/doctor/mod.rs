@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::DataFeature;
+use leveret_bytes::{DataFeature, GroupId, QueueId};
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Facts, Scope};
 use leveret_management::{ApiSlot, Past, entries_behind};
@@ -49,7 +49,7 @@ leveret_node::queries! {
 
     /// The symptoms of the queues that the node leads.
     pub(crate) struct QueueSymptoms { window_s: u64 }
-    fn answer(&self, node: &Node) -> Option<Vec<(u64, facts::Symptoms)>> {
+    fn answer(&self, node: &Node) -> Option<Vec<(QueueId, facts::Symptoms)>> {
         Some(symptoms::own(node, self.window_s))
     }
 }
@@ -128,13 +128,13 @@ pub(crate) fn gather(
         .map(|(id, parts)| (id, (parts.transactions, parts.age_ms / 1000)))
         .collect();
     let absent = node.topology().queues_of_absent_sessions();
-    facts.absent_session_queues = absent.into_iter().map(|id| id.0).collect();
+    facts.absent_session_queues = absent.into_iter().collect();
     facts.will_keep = will_keep(node, &facts);
     facts
 }
 
 /// The queues whose stuck letters release 0.7.0 drops. There are none once the upgrade is finalized.
-fn will_keep(node: &Node, facts: &Facts) -> BTreeSet<u64> {
+fn will_keep(node: &Node, facts: &Facts) -> BTreeSet<QueueId> {
     if DataFeature::LetterLines.is_in(node.base().cluster_version()) {
         return BTreeSet::new();
     }
@@ -144,7 +144,7 @@ fn will_keep(node: &Node, facts: &Facts) -> BTreeSet<u64> {
         let makes_letters = settings.dead_letter_exchange.is_some()
             && (is_limited || settings.message_ttl_ms.is_some());
         // A message can also expire by its own TTL.
-        let has_stuck = facts.stuck_dead_letters.contains_key(&queue.id.0);
+        let has_stuck = facts.stuck_dead_letters.contains_key(&queue.id);
         queue.keeps_dead_letters()
             && queue.delayed_exchange().is_none()
             && !(is_limited && settings.prefers_backpressure())
@@ -152,7 +152,7 @@ fn will_keep(node: &Node, facts: &Facts) -> BTreeSet<u64> {
     };
     let topology = node.topology();
     let queues = topology.queues().filter(|queue| dropped(queue));
-    queues.map(|queue| queue.id.0).collect()
+    queues.map(|queue| queue.id).collect()
 }
 
 fn damage(report: leveret_stats::DamageReport) -> facts::Damage {
@@ -176,7 +176,7 @@ fn failed_link(link: leveret_stats::LinkReport) -> Option<facts::FailedLink> {
     })
 }
 
-fn group(condition: leveret_stats::GroupCondition) -> Option<(u32, facts::Group)> {
+fn group(condition: leveret_stats::GroupCondition) -> Option<(GroupId, facts::Group)> {
     let group = facts::Group {
         replicas_asked: condition.replicas_asked?.into(),
         is_moving: !condition.adding.is_empty() || !condition.removing.is_empty(),
@@ -266,9 +266,9 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
         visible.cloned().collect()
     };
     let reports = status::queues::reports(node, QueueSelection::All, QueueParts::default());
-    let mut has_leader: HashMap<u32, bool> = HashMap::new();
+    let mut has_leader: HashMap<GroupId, bool> = HashMap::new();
     let one = |info: &Arc<QueueInfo>| {
-        let (id, settings) = (info.id.0, &info.settings);
+        let (id, settings) = (info.id, &info.settings);
         let report = reports.get(&id);
         let [start, middle] = past.map(|past| {
             let then = past.queues.get(&id)?;

@@ -11,17 +11,17 @@ pub(super) fn gather(topology: &Topology, facts: &mut Facts) {
         .filter(|queue| !queue.is_ending())
         .filter(|queue| !wishes.contains_key(&queue.id) && topology.is_misplaced(queue))
     {
-        facts.misplaced_queues.insert(queue.id.0);
+        facts.misplaced_queues.insert(queue.id);
         let replicas = topology
             .placed_group(queue.group)
             .map_or(nodes, |group| group.replicas_wanted().min(nodes));
         if matches!(topology.destination_of(queue), MoveDestination::Class(class) if usize::from(class.count) < replicas)
         {
-            facts.oversized_queues.insert(queue.id.0);
+            facts.oversized_queues.insert(queue.id);
         }
     }
     facts.move_obstacles = wishes
         .iter()
-        .filter_map(|(id, wish)| Some((id.0, wish.obstacle.as_ref()?.to_string())))
+        .filter_map(|(id, wish)| Some((*id, wish.obstacle.as_ref()?.to_string())))
         .collect();
 }

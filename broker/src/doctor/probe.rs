@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::Location;
 use leveret_cluster::wire::weak_cookie::Weakness;
 use leveret_doctor::facts::{Probe, WeakCookie};
 use leveret_node::{Node, cookie_weakness};
 use leveret_stats::{ListenerReport, Series};
-use leveret_storage::Location;
 use leveret_topology::{DEFAULT_PASSWORD, GUEST};
 use parking_lot::Mutex;
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_audit::{Query, Verdict};
+use leveret_bytes::QueueId;
 use leveret_doctor::Launcher;
 use leveret_doctor::production::{InVhost, Setup, Usage};
 use leveret_node::Node;
 use leveret_stats::{ChannelReport, Channels, ListenerReport};
-use leveret_topology::{GUEST, QueueId, QueueInfo, QueueType, Topology, belongs_to_exchange};
+use leveret_topology::{GUEST, QueueInfo, QueueType, Topology, belongs_to_exchange};
 
 use crate::status::query;
 
@@ -127,7 +128,7 @@ fn add_channels(topology: &Topology, channels: &[ChannelReport], usage: &mut Usa
         prefetch: bool,
     }
     let mut publishers = BTreeSet::new();
-    let mut consumed = BTreeMap::<u64, Lacks>::new();
+    let mut consumed = BTreeMap::<QueueId, Lacks>::new();
     for channel in channels {
         if channel.stats.publish > 0 && !channel.confirm && !channel.transactional {
             publishers.insert((channel.vhost.clone(), channel.user.clone()));
@@ -141,7 +142,7 @@ fn add_channels(topology: &Topology, channels: &[ChannelReport], usage: &mut Usa
     }
     usage.unconfirmed_publishers = publishers.into_iter().collect();
     for (id, lacks) in consumed {
-        let Some(queue) = topology.queue_by_id(QueueId(id)) else {
+        let Some(queue) = topology.queue_by_id(id) else {
             continue;
         };
         if !queue.durable || !is_lasting(queue) || queue.kind == QueueType::Stream {

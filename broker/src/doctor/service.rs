@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::QueueId;
 use leveret_config::Protocol;
 use leveret_doctor::service::{Refusal, Service, SessionFacts, Step};
 use leveret_node::outbox::ChannelReport;
@@ -65,10 +66,10 @@ pub(super) fn has_polls(stats: &MessageStats) -> bool {
 }
 
 /// The queues that a connection's open channels have polled.
-fn polled_queues(channels: &[ChannelReport]) -> BTreeSet<u64> {
+fn polled_queues(channels: &[ChannelReport]) -> BTreeSet<QueueId> {
     let flows = channels.iter().flat_map(|channel| channel.flow.queues());
     let polled = flows.filter(|flow| has_polls(&flow.tally.stats()));
-    polled.map(|flow| flow.queue.id.0).collect()
+    polled.map(|flow| flow.queue.id).collect()
 }
 
 fn unroutable(node: &Node, window_s: u64) -> Vec<(String, String, [u64; 2])> {
@@ -150,9 +151,9 @@ fn session(
             consumer.queue.auto_delete || consumer.no_ack && snapshot.has_unsent;
         session
             .unsent
-            .extend(snapshot.has_unsent.then_some(consumer.queue.id.0));
+            .extend(snapshot.has_unsent.then_some(consumer.queue.id));
     }
-    let mut old: BTreeMap<(u16, u64), u64> = BTreeMap::new();
+    let mut old: BTreeMap<(u16, QueueId), u64> = BTreeMap::new();
     for (&(number, queue, age_s), count) in &snapshot.unacked {
         if u64::from(age_s) > window_s {
             *old.entry((number, queue)).or_default() += count;
@@ -169,10 +170,10 @@ fn session(
 }
 
 /// Whether a channel has acknowledged a message of `queue` within the window.
-fn has_acked(channel: &ChannelReport, queue: u64, window: Window) -> bool {
+fn has_acked(channel: &ChannelReport, queue: QueueId, window: Window) -> bool {
     // A channel has counters for a limited number of queues. Its total stands in for the others.
     let queues = channel.flow.queues();
-    let of_queue = queues.iter().find(|flow| flow.queue.id.0 == queue);
+    let of_queue = queues.iter().find(|flow| flow.queue.id == queue);
     let numbers = of_queue
         .map_or(&channel.flow.all, |flow| &flow.tally)
         .numbers(Some(window));

@@ -79,11 +79,11 @@ pub(super) fn gather(node: &Node, connections: &[ConnectionReport], facts: &mut 
     }
     for queue in topology.queues() {
         if queue.is_paused() {
-            facts.paused_queues.insert(queue.id.0);
+            facts.paused_queues.insert(queue.id);
         }
         if queue.settings.overflow != Overflow::DropHead {
             let policy = queue.listed_policy(false).map(ToString::to_string);
-            facts.rejecting_queues.insert(queue.id.0, policy);
+            facts.rejecting_queues.insert(queue.id, policy);
         }
     }
 }

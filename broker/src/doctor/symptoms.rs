@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use leveret_bytes::QueueId;
 use leveret_doctor::facts::{Discards, Facts, Queue, Symptoms, TopPublisher};
 use leveret_node::Node;
 use leveret_topology::Topology;
@@ -13,7 +14,7 @@ use crate::status::activity;
 const SUSPECTS_MAX: usize = 100;
 
 /// The symptoms of the queues that this node leads.
-pub(crate) fn own(node: &Node, window_s: u64) -> Vec<(u64, Symptoms)> {
+pub(crate) fn own(node: &Node, window_s: u64) -> Vec<(QueueId, Symptoms)> {
     let now_ms = node.now_ms();
     let age = |ms: u64| now_ms.saturating_sub(ms);
     activity::own(node).survey(|queue| {
@@ -63,10 +64,10 @@ fn read_metadata(topology: &Topology, facts: &mut Facts) {
             );
             let target = queue.settings.dead_letter_exchange.as_deref();
             if target.is_some_and(|name| topology.exchange(vhost.name(), name).is_some()) {
-                facts.dead_lettering_queues.insert(queue.id.0);
+                facts.dead_lettering_queues.insert(queue.id);
             }
             if queue.settings.single_active_consumer {
-                facts.single_consumer_queues.insert(queue.id.0);
+                facts.single_consumer_queues.insert(queue.id);
             }
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::{GroupId, Location, NodeId, QueueId};
 use leveret_calls::{Metrics, Summary};
 use leveret_config::Config;
 use leveret_ctl::salt;
@@ -22,7 +23,6 @@ use leveret_stats::{
     QueueParts, QueueSelection, ReportsByQueue, Samples, ShovelReport, StreamConsumerReport,
     StreamPublisherReport, StreamTrackingReport, VhostReport, WaitReport, Window,
 };
-use leveret_storage::Location;
 use leveret_topology::{
     Actor, Command, DeclareQueue, Expectation, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal,
     Topology,
@@ -218,7 +218,7 @@ impl LocalNode for NodeSubjects {
         crate::listeners::admission::lacks_descriptors(&self.node)
     }
 
-    fn stop_obstacle(&self) -> Option<(String, Option<std::collections::BTreeSet<u32>>)> {
+    fn stop_obstacle(&self) -> Option<(String, Option<std::collections::BTreeSet<GroupId>>)> {
         match self.node.admin().overview().stop_risk() {
             StopRisk::LosesQuorum { reason, groups } => Some((reason, groups)),
             StopRisk::OnlyNode | StopRisk::Safe => None,
@@ -237,7 +237,7 @@ impl Cluster for NodeSubjects {
         }
     }
 
-    fn is_reachable(&self, node: u64) -> bool {
+    fn is_reachable(&self, node: NodeId) -> bool {
         self.node.admin().overview().is_reachable(node)
     }
 
@@ -311,15 +311,15 @@ impl Queues for NodeSubjects {
         self.node.admin().overview().place(queue.group)
     }
 
-    fn key_totals(&self) -> FxHashMap<u64, leveret_stats::KeyTotals> {
+    fn key_totals(&self) -> FxHashMap<QueueId, leveret_stats::KeyTotals> {
         FxHashMap::from_iter(self.node.queue_reports().key_totals())
     }
 
-    fn changes(&self, cursors: Cursors) -> BTreeMap<u32, GroupChanges> {
+    fn changes(&self, cursors: Cursors) -> BTreeMap<GroupId, GroupChanges> {
         self.node.ask_all(&query::QueueChanges(cursors)).concat()
     }
 
-    fn activity(&self, id: u64) -> QueueActivity {
+    fn activity(&self, id: QueueId) -> QueueActivity {
         activity::of_queue(&self.node, id)
     }
 }
@@ -350,7 +350,7 @@ impl Messages for NodeSubjects {
         self.node.admin().accounts().node_total()
     }
 
-    fn own_queue_accounts(&self) -> FxHashMap<u64, leveret_stats::AccountReport> {
+    fn own_queue_accounts(&self) -> FxHashMap<QueueId, leveret_stats::AccountReport> {
         self.node.admin().accounts().node_queues()
     }
 
@@ -473,11 +473,11 @@ impl Traffic for NodeSubjects {
         activity::own(&self.node).totals()
     }
 
-    fn own_waits(&self) -> Vec<(u64, WaitReport)> {
+    fn own_waits(&self) -> Vec<(QueueId, WaitReport)> {
         activity::own(&self.node).waits()
     }
 
-    fn own_users(&self) -> Vec<(u64, Name, u64)> {
+    fn own_users(&self) -> Vec<(QueueId, Name, u64)> {
         activity::own(&self.node).users()
     }
 }

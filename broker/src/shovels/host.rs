@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_node::Node;
 use leveret_shovel::shovel::Host;
-use leveret_topology::{Command, QueueId, QueueType, ShovelId};
+use leveret_topology::{Command, QueueType, ShovelId};
 use serde_json::Value;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
@@ -45,14 +46,14 @@ impl Host for InProcess {
         self.node.metadata().submit_and_wait(&set).is_ok()
     }
 
-    fn stream_id(&self, vhost: &str, queue: &str) -> Option<u64> {
+    fn stream_id(&self, vhost: &str, queue: &str) -> Option<QueueId> {
         let topology = self.node.topology();
         let queue = topology.queue(vhost, queue)?;
-        (queue.kind == QueueType::Stream).then_some(queue.id.0)
+        (queue.kind == QueueType::Stream).then_some(queue.id)
     }
 
-    fn stream_end(&self, id: u64) -> Result<Option<i64>, String> {
-        let stream = self.node.topology().queue_by_id(QueueId(id)).cloned();
+    fn stream_end(&self, id: QueueId) -> Result<Option<i64>, String> {
+        let stream = self.node.topology().queue_by_id(id).cloned();
         let stream = stream.ok_or("the stream was deleted")?;
         let end = self.node.messages().stream_end(&stream);
         end.map(Some).map_err(|refusal| refusal.text)

@@ -1,5 +1,6 @@
 //! Collects the waits and the publishers of queues, here and from the peers.
 
+use leveret_bytes::QueueId;
 use leveret_node::{ActivityReports, Node};
 use leveret_stats::QueueActivity;
 
@@ -12,7 +13,7 @@ pub(crate) fn own(node: &Node) -> ActivityReports<'_> {
 }
 
 /// The activity of each of these queues on all nodes that answer.
-pub(crate) fn of_queues(node: &Node, ids: &[u64]) -> Vec<QueueActivity> {
+pub(crate) fn of_queues(node: &Node, ids: &[QueueId]) -> Vec<QueueActivity> {
     let parts = by_node(node, &query::QueueActivity(ids.to_vec()));
     let members = node
         .admin()
@@ -35,6 +36,6 @@ pub(crate) fn of_queues(node: &Node, ids: &[u64]) -> Vec<QueueActivity> {
 }
 
 /// The activity of one queue on all nodes that answer.
-pub(crate) fn of_queue(node: &Node, id: u64) -> QueueActivity {
+pub(crate) fn of_queue(node: &Node, id: QueueId) -> QueueActivity {
     of_queues(node, &[id]).pop().unwrap_or_default()
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use leveret_amqp_codec::{BasicProperties, FieldValue};
+use leveret_bytes::{GroupId, QueueId};
 use leveret_management::{Peek, Reach, Shown};
 use leveret_node::Node;
 use leveret_node::outbox::{CloseCause, Event};
@@ -73,8 +74,8 @@ pub(crate) fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
 /// Peeks at the ready messages of a queue that this node leads. A failed read gives `Some(None)`.
 pub(super) fn peek_local(
     node: &Node,
-    group: u32,
-    queue: u64,
+    group: GroupId,
+    queue: QueueId,
     peek: &Peek,
 ) -> Option<Option<Vec<serde_json::Value>>> {
     let found = match node
@@ -83,7 +84,7 @@ pub(super) fn peek_local(
     {
         Ok(found) => found,
         Err(error) => {
-            let id = leveret_topology::QueueId(queue);
+            let id = queue;
             let info = node.topology().queue_by_id(id).cloned();
             tracing::warn!(
                 vhost = info.as_ref().map(|info| &*info.vhost),
@@ -95,10 +96,7 @@ pub(super) fn peek_local(
             return Some(None);
         }
     };
-    let info = node
-        .topology()
-        .queue_by_id(leveret_topology::QueueId(queue))
-        .cloned();
+    let info = node.topology().queue_by_id(queue).cloned();
     let is_delay_queue = info
         .as_ref()
         .is_some_and(|info| info.delayed_exchange().is_some());
@@ -132,7 +130,7 @@ pub(super) fn peek_local(
 pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
     /// The time for which a peek waits for a new leader.
     const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-    node.ask_leader(queue, &query::Peek(queue.group, queue.id.0, *peek), TIMEOUT)?
+    node.ask_leader(queue, &query::Peek(queue.group, queue.id, *peek), TIMEOUT)?
 }
 
 #[cfg(test)]
@@ -153,7 +151,7 @@ mod tests {
                 ..MessageStats::default()
             },
             groups: vec![GroupReport {
-                group: 256,
+                group: GroupId(256),
                 lags: vec![("other@host".to_owned(), 2)],
                 ..GroupReport::default()
             }],

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_management::{ApiSlot, Cursors, GroupChanges, LogLine, LogQuery, TraceRequest};
 use leveret_node::Node;
 use leveret_node::query::ListOf;
@@ -64,37 +65,37 @@ leveret_node::queries! {
 
     /// The changes of each group that the node leads.
     pub(crate) struct QueueChanges(pub Cursors);
-    fn answer(&self, node: &Node) -> Option<BTreeMap<u32, GroupChanges>> {
+    fn answer(&self, node: &Node) -> Option<BTreeMap<GroupId, GroupChanges>> {
         Some(queues::own_changes(node, &self.0))
     }
 
     /// The counts, measurements and ages of those of these queues that the node leads.
-    pub(crate) struct QueueRows(pub Vec<u64>);
+    pub(crate) struct QueueRows(pub Vec<QueueId>);
     fn answer(&self, node: &Node) -> Option<Vec<QueueReport>> as ListOf<SentQueue> {
         Some(queues::own_page(node, &self.0))
     }
 
     /// The measurements of the queues that the node leads, or of one of them.
-    pub(crate) struct QueueMeasurements(pub Option<u64>);
-    fn answer(&self, node: &Node) -> Option<Vec<(u64, Box<QueueReport>)>> {
+    pub(crate) struct QueueMeasurements(pub Option<QueueId>);
+    fn answer(&self, node: &Node) -> Option<Vec<(QueueId, Box<QueueReport>)>> {
         Some(Vec::from_iter(node.queue_reports().measurements(self.0)))
     }
 
     /// The node's part of the activity of each of these queues.
-    pub(crate) struct QueueActivity(pub Vec<u64>);
+    pub(crate) struct QueueActivity(pub Vec<QueueId>);
     fn answer(&self, node: &Node) -> Option<Vec<stats::QueueActivity>> {
         Some(activity::own(node).of_queues(&self.0))
     }
 
     /// The node's exclusive or single active consumers of these queues.
-    pub(crate) struct SoleConsumers(pub BTreeSet<u64>);
-    fn answer(&self, node: &Node) -> Option<Vec<(u64, SoleConsumer)>> {
+    pub(crate) struct SoleConsumers(pub BTreeSet<QueueId>);
+    fn answer(&self, node: &Node) -> Option<Vec<(QueueId, SoleConsumer)>> {
         Some(queues::own_sole_consumers(node, &self.0))
     }
 
     /// Ready messages of a group's queue, in the API's format. Only the leader answers. Its answer is
     /// `None` if the read fails.
-    pub(crate) struct Peek(pub u32, pub u64, pub leveret_management::Peek);
+    pub(crate) struct Peek(pub GroupId, pub QueueId, pub leveret_management::Peek);
     fn answer(&self, node: &Node) -> Option<Option<Vec<Value>>> {
         queries::peek_local(node, self.0, self.1, &self.2)
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_management::{Cursors, GroupChanges, SampledFigures};
 use leveret_node::query::LIST_TIMEOUT;
 use leveret_node::{ChangedViews, Node};
@@ -9,7 +10,6 @@ use leveret_queue::{Cursor, QueueView};
 use leveret_stats::{
     MessageStats, QueueParts, QueueReport, QueueSelection, ReportsByQueue, SoleConsumer, pid,
 };
-use leveret_topology::QueueId;
 
 use super::query::{QueueMeasurements, QueueRows, SoleConsumers};
 
@@ -40,7 +40,7 @@ pub(crate) fn reports(node: &Node, which: QueueSelection<'_>, parts: QueueParts)
 /// Puts one part into the reports of the queues that have it.
 fn add<T>(
     all: &mut ReportsByQueue,
-    parts: impl IntoIterator<Item = (u64, T)>,
+    parts: impl IntoIterator<Item = (QueueId, T)>,
     field: fn(&mut QueueReport) -> &mut Option<T>,
 ) {
     for (id, part) in parts {
@@ -52,14 +52,13 @@ fn add<T>(
 
 /// The reports of these queues, with their measurements and ages. Returns `None` if a queue that
 /// still exists has none: only the query for all queues waits for a new leader.
-fn page(node: &Node, ids: &[u64]) -> Option<ReportsByQueue> {
+fn page(node: &Node, ids: &[QueueId]) -> Option<ReportsByQueue> {
     let reports = node.ask_all(&QueueRows(ids.to_vec())).values().flatten();
     let all: ReportsByQueue = reports
         .map(|report| (report.id, Box::new(report)))
         .collect();
     let topology = node.topology();
-    let is_missing =
-        |id: &u64| !all.contains_key(id) && topology.queue_by_id(QueueId(*id)).is_some();
+    let is_missing = |id: &QueueId| !all.contains_key(id) && topology.queue_by_id(*id).is_some();
     if ids.iter().any(is_missing) {
         return None;
     }
@@ -67,7 +66,7 @@ fn page(node: &Node, ids: &[u64]) -> Option<ReportsByQueue> {
 }
 
 /// The part of [`page`] that this node leads.
-pub(super) fn own_page(node: &Node, ids: &[u64]) -> Vec<QueueReport> {
+pub(super) fn own_page(node: &Node, ids: &[QueueId]) -> Vec<QueueReport> {
     let rows = node.queue_reports().rows(ids).into_iter();
     rows.map(|(view, measured, oldest_age_ms)| QueueReport {
         oldest_age_ms,
@@ -84,7 +83,7 @@ fn counted(node: &Node, which: QueueSelection<'_>, is_measured: bool) -> Reports
         QueueSelection::All | QueueSelection::Page(_) => (queues.views_everywhere(), None),
         QueueSelection::One(queue) => {
             let view = queues.view_everywhere(queue);
-            (Vec::from_iter(view), Some(queue.id.0))
+            (Vec::from_iter(view), Some(queue.id))
         }
     };
     let mut measured = ReportsByQueue::default();
@@ -182,16 +181,16 @@ fn add_ages(node: &Node, which: QueueSelection<'_>, all: &mut ReportsByQueue) {
         QueueSelection::Led => queues.oldest_ages(None),
         QueueSelection::All | QueueSelection::Page(_) => queues.oldest_ages_everywhere(None),
         QueueSelection::One(_) if all.values().map(Box::as_ref).all(is_empty) => return,
-        QueueSelection::One(queue) => queues.oldest_ages_everywhere(Some(queue.id.0)),
+        QueueSelection::One(queue) => queues.oldest_ages_everywhere(Some(queue.id)),
     };
     add(all, ages, |report| &mut report.oldest_age_ms);
 }
 
 /// The exclusive or single active consumer of each of these queues. Only a consumer's own node
 /// knows its tag, so this asks every connection, unless no queue has such a consumer.
-fn sole_consumers(node: &Node, all: &ReportsByQueue) -> Vec<(u64, SoleConsumer)> {
+fn sole_consumers(node: &Node, all: &ReportsByQueue) -> Vec<(QueueId, SoleConsumer)> {
     let queues = all.values().filter(|report| report.has_sole_consumer);
-    let queues: BTreeSet<u64> = queues.map(|report| report.id).collect();
+    let queues: BTreeSet<QueueId> = queues.map(|report| report.id).collect();
     if queues.is_empty() {
         return Vec::new();
     }
@@ -199,14 +198,17 @@ fn sole_consumers(node: &Node, all: &ReportsByQueue) -> Vec<(u64, SoleConsumer)>
 }
 
 /// The part of [`sole_consumers`] that is connected to this node.
-pub(super) fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u64, SoleConsumer)> {
+pub(super) fn own_sole_consumers(
+    node: &Node,
+    queues: &BTreeSet<QueueId>,
+) -> Vec<(QueueId, SoleConsumer)> {
     let connections = node.connections().channels();
     let view_of = node.admin().overview().consumer_views();
     let mut found = Vec::new();
     for (connection, channels) in &connections {
         for channel in channels {
             for consumer in &channel.consumers {
-                let id = consumer.queue.id.0;
+                let id = consumer.queue.id;
                 if queues.contains(&id)
                     && let Some(view) = view_of(consumer).filter(|view| view.active)
                 {
@@ -224,7 +226,7 @@ pub(super) fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u6
 }
 
 /// The changes of the groups that this node serves.
-pub(super) fn own_changes(node: &Node, cursors: &Cursors) -> BTreeMap<u32, GroupChanges> {
+pub(super) fn own_changes(node: &Node, cursors: &Cursors) -> BTreeMap<GroupId, GroupChanges> {
     let cursor_of = |group| {
         let (table, round) = cursors.get(&group).copied().unwrap_or_default();
         Cursor { table, round }

@@ -56,7 +56,7 @@ pub(crate) fn channels(
     let queues = |channel: &ChannelState| {
         let mut all = channel.flow.queues();
         all.retain(|of| match which {
-            Channels::FromQueue(id) => of.queue.id.0 == *id,
+            Channels::FromQueue(id) => of.queue.id == *id,
             Channels::ToExchange(..) => false,
             Channels::All | Channels::OfConnections(_) => true,
         });
@@ -67,7 +67,7 @@ pub(crate) fn channels(
         Channels::ToExchange(..) => !exchanges(channel).is_empty(),
         Channels::FromQueue(id) => {
             let mut consumers = channel.consumers.iter();
-            consumers.any(|consumer| consumer.queue.id.0 == *id) || !queues(channel).is_empty()
+            consumers.any(|consumer| consumer.queue.id == *id) || !queues(channel).is_empty()
         }
     };
     // Limit the samples to what one response can hold.
@@ -88,7 +88,7 @@ pub(crate) fn channels(
                 let table = arguments.remove(&consumer.tag);
                 Some(ConsumerReport {
                     tag: String::from_utf8_lossy(&consumer.tag).into_owned(),
-                    queue_id: consumer.queue.id.0,
+                    queue_id: consumer.queue.id,
                     queue: consumer.queue.name.to_string(),
                     ack_required: !consumer.no_ack,
                     prefetch_count: view.prefetch,
@@ -107,7 +107,7 @@ pub(crate) fn channels(
             });
             let deliveries = queues(channel).into_iter().map(|of| {
                 let name = of.queue.name.to_string();
-                (of.queue.id.0, name, of.tally.numbers(window))
+                (of.queue.id, name, of.tally.numbers(window))
             });
             ChannelReport {
                 // Backpressure applies to the whole connection. As in RabbitMQ, a channel's state

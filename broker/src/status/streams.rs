@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::QueueId;
 use leveret_management::Reach;
 use leveret_node::streams::StreamAdmin;
 use leveret_node::{Node, StreamClients};
 use leveret_stats::{StreamConsumerReport, StreamPublisherReport, StreamTrackingReport};
-use leveret_topology::{QueueId, QueueInfo};
+use leveret_topology::QueueInfo;
 
 use super::queries::rows;
 use super::query::{StreamConsumers, StreamPublishers};
@@ -64,12 +65,12 @@ pub(crate) fn with_lag(
             consumer.lag = Some(0);
         }
     }
-    let find = |id: &u64| node.topology().queue_by_id(QueueId(*id)).cloned();
+    let find = |id: &QueueId| node.topology().queue_by_id(*id).cloned();
     let streams = Vec::from_iter(active.keys().filter_map(find));
     let stats = StreamAdmin::stats_of(node.queues(), &streams, LEADERS_TIMEOUT);
     let deadline = leveret_host::now() + LEADERS_TIMEOUT;
     for (stream, stats) in streams.iter().zip(stats) {
-        let Some((stats, readers)) = stats.zip(active.remove(&stream.id.0)) else {
+        let Some((stats, readers)) = stats.zip(active.remove(&stream.id)) else {
             continue;
         };
         // A consumer to which no message has come waits behind the last one.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
+use leveret_bytes::NodeId;
 use leveret_storage::disk::Disk;
 use tokio::sync::{Mutex, watch};
 
@@ -17,7 +18,7 @@ use crate::identity::{Identity, IdentityError, Phase};
 use crate::name::{NodeAddress, NodeName};
 use crate::peers::{DialError, Handler, Inbound, PeerId, Peers, RequestError};
 use crate::wire::frame::Frame;
-use crate::wire::hello::{NodeId, random};
+use crate::wire::hello::random;
 use crate::wire::sender::Lane;
 
 /// The interval between rounds.

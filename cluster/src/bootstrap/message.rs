@@ -17,11 +17,13 @@
 //! convert     nothing                                  answered with u8: 1 agreed, 0 still starting; or with why not
 //! ```
 
+use leveret_bytes::NodeId;
+
 use super::standalone::Replaced;
 use super::{Answer, MEMBERS_MAX, Member, Plan};
 use crate::name::{NodeAddress, NodeName};
 use crate::raft::codec::{Malformed, Reader};
-use crate::wire::hello::{ClusterId, NodeId};
+use crate::wire::hello::ClusterId;
 
 /// Kinds of frames. Never renumber.
 pub mod kind {
@@ -127,7 +129,7 @@ fn take_members(reader: &mut Reader<'_>) -> Result<Vec<Member>, Malformed> {
     let mut members = Vec::with_capacity(usize::from(count));
     for _ in 0..count {
         members.push(Member {
-            node: reader.u64("members")?,
+            node: NodeId(reader.u64("members")?),
             disk_id: reader.u64("members")?,
             name: take_name(reader)?,
         });
@@ -263,7 +265,7 @@ pub(crate) fn encode_standing(node: NodeId, disk_id: u64) -> Vec<u8> {
 /// The input is malformed.
 pub(crate) fn decode_standing(bytes: &[u8]) -> Result<(NodeId, u64), Malformed> {
     let mut reader = Reader::new(bytes);
-    let who = (reader.u64("standing")?, reader.u64("standing")?);
+    let who = (NodeId(reader.u64("standing")?), reader.u64("standing")?);
     reader.end("standing")?;
     Ok(who)
 }
@@ -316,7 +318,7 @@ pub fn decode_joined(bytes: &[u8]) -> Result<Joined, Malformed> {
     let mut joined = Joined {
         cluster: reader.take("joined")?,
         queue_groups: take_groups(&mut reader)?,
-        node: reader.u64("joined")?,
+        node: NodeId(reader.u64("joined")?),
         members: take_members(&mut reader)?,
         places: Vec::new(),
     };
@@ -327,7 +329,7 @@ pub fn decode_joined(bytes: &[u8]) -> Result<Joined, Malformed> {
             .push((take_text(&mut reader)?.to_owned(), port));
     }
     reader.end("joined")?;
-    if joined.cluster == [0; 16] || joined.node == 0 {
+    if joined.cluster == [0; 16] || joined.node == NodeId(0) {
         return Err(Malformed("joined"));
     }
     Ok(joined)
@@ -345,12 +347,12 @@ mod tests {
     fn messages_round_trip() {
         let members = vec![
             Member {
-                node: 1,
+                node: NodeId(1),
                 name: name("a@h"),
                 disk_id: 5,
             },
             Member {
-                node: 2,
+                node: NodeId(2),
                 name: name(&format!("b@{}", "h".repeat(253))),
                 disk_id: u64::MAX,
             },
@@ -393,7 +395,7 @@ mod tests {
         let joined = Joined {
             cluster,
             queue_groups: 3,
-            node: 3,
+            node: NodeId(3),
             members,
             places: vec![("h".to_owned(), 7), ("::1".to_owned(), 25672)],
         };
@@ -412,7 +414,10 @@ mod tests {
         for cut in 0..bytes.len() {
             assert!(decode_replaced(&bytes[..cut]).is_err());
         }
-        assert_eq!(decode_standing(&encode_standing(4, 9)), Ok((4, 9)));
+        assert_eq!(
+            decode_standing(&encode_standing(NodeId(4), 9)),
+            Ok((NodeId(4), 9))
+        );
         assert!(decode_standing(&[0; 15]).is_err());
         assert_eq!(decode_joined(&encode_joined(&joined)), Ok(joined));
     }

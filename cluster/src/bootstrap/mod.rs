@@ -23,10 +23,12 @@ use std::fmt;
 
 use sha2::{Digest, Sha256};
 
+use leveret_bytes::NodeId;
+
 use crate::QUEUE_GROUPS_DEFAULT;
 use crate::identity::{Identity, Phase};
 use crate::name::NodeName;
-use crate::wire::hello::{ClusterId, NodeId};
+use crate::wire::hello::ClusterId;
 
 pub mod driver;
 pub mod message;
@@ -379,7 +381,7 @@ fn begin(
             phase: Phase::Planned,
             cluster: fresh,
             queue_groups: initial.queue_groups,
-            node: 1,
+            node: NodeId(1),
             ..identity.clone()
         }),
     }
@@ -423,7 +425,7 @@ fn go_on(
             _ => identity.disk_id,
         };
         members.push(Member {
-            node: 1 + at as u64,
+            node: NodeId(1 + at as u64),
             name: name.clone(),
             disk_id,
         });

@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::checkpoint::CheckpointError;
-use leveret_storage::{Damage, JournalError, Location};
+use leveret_storage::{Damage, JournalError};
 
 use super::RecoveredGroup;
-use crate::GroupId;
 use crate::raft::types::LogId;
 
 fn applied(group: &RecoveredGroup) -> Option<LogId> {

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_storage::{AppendError, Journal, Location, RecordKind};
-
-use crate::GroupId;
+use leveret_bytes::{GroupId, Location};
+use leveret_storage::{AppendError, Journal, RecordKind};
 
 /// Appends the entries of one group to the journal. The group's state owns it, so appends happen
 /// under the group's lock and entries are ordered as they were appended.

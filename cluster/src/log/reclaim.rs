@@ -13,11 +13,12 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::checkpoint::CheckpointError;
-use leveret_storage::{AppendError, Journal, JournalError, Location, ReadError};
+use leveret_storage::{AppendError, Journal, JournalError, ReadError};
 
 use super::compactor::{Compactable, Compactor};
-use crate::{GroupId, LogStore};
+use crate::LogStore;
 
 /// The live messages in one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
-use leveret_bytes::{DataFeature, HasDataVersion, MemberId};
+use leveret_bytes::{DataFeature, GroupId, HasDataVersion, Location, MemberId};
 use leveret_host::sync::WaitMutex;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
 use leveret_storage::index_file::IndexId;
 use leveret_storage::{
-    Failure, Journal, JournalConfig, JournalError, Location, Record, RecordKind, RecoveryReport,
-    ReplayError, SyncPolicy,
+    Failure, Journal, JournalConfig, JournalError, Record, RecordKind, RecoveryReport, ReplayError,
+    SyncPolicy,
 };
 
 use super::continuity;
@@ -23,7 +23,7 @@ use crate::raft::flush::FlushQueue;
 use crate::raft::log_index::LogIndex;
 use crate::raft::types::LogId;
 use crate::version::{self, Version};
-use crate::{DurableWatch, GroupId, GroupLog, is_placed, is_raft};
+use crate::{DurableWatch, GroupLog, is_placed, is_raft};
 
 /// Location and settings of a node's storage.
 #[derive(Debug, Clone)]
@@ -450,7 +450,7 @@ impl LogStore {
             location: replay_from,
             group,
             index: applied.map_or(0, |id| id.index),
-            term: applied.map_or(0, |id| id.leader_id.term),
+            term: applied.map_or(0, |id| id.leader_id.term.0),
         };
         let name = checkpoint_name(group);
         checkpoint::write(&*self.disk, &self.checkpoints, &name, &covers, data)
@@ -485,7 +485,7 @@ impl LogStore {
         let covers = Covers {
             journal: self.journal.uuid(),
             location: Location::ZERO,
-            group: 0,
+            group: GroupId(0),
             index: 0,
             term: 0,
         };
@@ -572,7 +572,7 @@ fn restore(
     let round = names.iter().any(|name| name == ROUND_NAME);
     let mut groups: Vec<GroupId> = names
         .iter()
-        .filter_map(|name| name.strip_prefix("group-")?.parse().ok())
+        .filter_map(|name| name.strip_prefix("group-")?.parse().map(GroupId).ok())
         .filter(|group| *group != version::MARKER_GROUP)
         .collect();
     groups.sort_unstable();

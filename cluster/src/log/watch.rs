@@ -3,7 +3,7 @@
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-use leveret_storage::Location;
+use leveret_bytes::Location;
 use parking_lot::Mutex;
 
 /// A waiter's callback. It runs on the journal's writer thread and must not block.

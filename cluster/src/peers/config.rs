@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
+
 use crate::name::{NodeAddress, NodeName};
 use crate::timeouts::{CONNECTION_ENDS_AFTER, FailureTimeout};
 use crate::version::VersionRange;
 use crate::wire::encryption::Encryption;
-use crate::wire::hello::{ClusterId, Cookie, Hello, NodeId, Purpose, nonce, random_u64};
+use crate::wire::hello::{ClusterId, Cookie, Hello, Purpose, nonce, random_u64};
 use crate::wire::sender::LaneBounds;
 
 /// The identity that this node presents to peers.
@@ -33,7 +35,7 @@ impl Me {
     pub fn without_cluster(name: NodeName) -> std::io::Result<Me> {
         Ok(Me {
             cluster: [0; 16],
-            node: 0,
+            node: NodeId(0),
             disk_id: random_u64()?,
             boot: random_u64()?,
             name,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_host::limit_unsent_bytes;
 use leveret_host::net::TcpStream;
 use tokio::task::JoinHandle;
@@ -22,7 +23,7 @@ use super::{
 use crate::name::NodeAddress;
 use crate::wire::frame::{FrameReader, flags};
 use crate::wire::handshake::{self, Connected, HandshakeError};
-use crate::wire::hello::{Cookie, Hello, NodeId, Purpose};
+use crate::wire::hello::{Cookie, Hello, Purpose};
 use crate::wire::sender::{FrameSender, Lane};
 use crate::wire::{Stream, split};
 

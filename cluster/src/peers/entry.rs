@@ -4,13 +4,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_bytes::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use super::{Handler, Inner, Link, Peer, PeerId, Places, Release, dial, pulse};
 use crate::name::NodeAddress;
-use crate::wire::hello::{NodeId, Purpose};
+use crate::wire::hello::Purpose;
 
 /// A connection that a peer dialled.
 pub(super) struct Served {
@@ -104,7 +105,8 @@ impl Entry {
     /// connections.
     pub(super) fn dial(self: &Arc<Self>, inner: &Arc<Inner>, third: Option<NodeId>) {
         let mut dialling = self.dialling.lock();
-        self.through.store(third.unwrap_or(0), Ordering::Relaxed);
+        self.through
+            .store(third.map_or(0, |third| third.0), Ordering::Relaxed);
         for (place, purpose) in dialling.iter_mut().zip(Purpose::OF_MEMBERS) {
             let before = place.take();
             let reached = before.as_ref().and(inner.board.state(self.peer.node).1);
@@ -130,7 +132,7 @@ impl Entry {
             // Another relay may already be in use.
             let _ = self
                 .through
-                .compare_exchange(third, 0, Ordering::Relaxed, Ordering::Relaxed);
+                .compare_exchange(third.0, 0, Ordering::Relaxed, Ordering::Relaxed);
         }
     }
 

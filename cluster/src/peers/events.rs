@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 
 use super::link::PeerId;
-use crate::wire::hello::NodeId;
 
 /// Maximum queued events per subscriber. One that lags further gets the current states instead.
 const EVENTS_MAX: usize = 1024;
@@ -182,7 +182,7 @@ impl Board {
     }
 
     fn emit(&self, state: PeerState, peer: &PeerId) {
-        tracing::debug!(peer = %peer.name, node = peer.node, ?state, "peer state changed");
+        tracing::debug!(peer = %peer.name, node = peer.node.0, ?state, "peer state changed");
         if let Some(event) = PeerEvent::new(state, peer) {
             // There may be no subscribers.
             let _ = self.events.send(event);
@@ -272,7 +272,7 @@ mod tests {
 
     fn peer(boot: u64) -> PeerId {
         PeerId {
-            node: 2,
+            node: NodeId(2),
             name: NodeName::parse("b@h").expect("a name"),
             disk_id: 7,
             boot,

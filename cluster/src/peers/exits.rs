@@ -7,9 +7,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
+
 use super::{PeerState, Peers};
 use crate::timeouts::FailureTimeout;
-use crate::wire::hello::NodeId;
 
 /// A peer whose port refuses connections is presumed to have exited after this time without
 /// traffic. Its leases have expired by then.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use leveret_bytes::NodeId;
 
 use super::{Inbound, Link, PeerId, Status};
-use crate::wire::hello::{NodeId, Purpose};
+use crate::wire::hello::Purpose;
 
 /// Handles the connections of one purpose.
 pub trait Handler: Send + Sync + 'static {

@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::repeats::Repeats;
 use crate::name::NodeName;
 use crate::wire::frame::{Body, Frame, FrameError, Header, OutFrame, flags};
-use crate::wire::hello::{ClusterId, Hello, NodeId, Purpose};
+use crate::wire::hello::{ClusterId, Hello, Purpose};
 use crate::wire::sender::{FrameSender, Lane, SendError};
 
 /// Maximum requests in flight per connection.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::pulse::KEEPALIVE_BEATS;
@@ -12,7 +13,7 @@ use super::{Entry, Inner, PeerId, PeerState, STATUS_BYTES_MAX, Status, kind};
 use crate::pace::ROUND_TRIP_MAX;
 use crate::ticks::{BEAT, next_beat, next_tick};
 use crate::wire::frame::{Frame, Header, OutFrame};
-use crate::wire::hello::{NodeId, Purpose};
+use crate::wire::hello::Purpose;
 use crate::wire::sender::Lane;
 
 /// The poll interval of the failure detector while a peer is late. Otherwise it polls on each beat.
@@ -147,7 +148,7 @@ pub(super) async fn heartbeats(inner: Arc<Inner>) {
 /// time out, and the direct links may have recovered.
 pub(super) fn dial_around(inner: &Arc<Inner>, third: NodeId) {
     for entry in inner.entries.read().values() {
-        if entry.through.load(Ordering::Relaxed) == third {
+        if entry.through.load(Ordering::Relaxed) == third.0 {
             entry.dial(inner, None);
         }
     }

@@ -22,6 +22,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_host::net::TcpListener;
 use litemap::LiteMap;
 use parking_lot::{Mutex, RwLock};
@@ -33,7 +34,7 @@ use tokio::time::Instant;
 use crate::name::NodeAddress;
 use crate::wire::encryption::Encryption;
 use crate::wire::frame::Frame;
-use crate::wire::hello::{Cookie, Hello, NodeId, Purpose};
+use crate::wire::hello::{Cookie, Hello, Purpose};
 use crate::wire::sender::{Lane, LaneBounds};
 
 mod complaints;
@@ -423,7 +424,9 @@ impl Peers {
     /// The relay in use for a peer, if any.
     pub fn through(&self, node: NodeId) -> Option<NodeId> {
         let entry = self.0.entry(node)?;
-        Some(entry.through.load(Ordering::Relaxed)).filter(|third| *third != 0)
+        Some(entry.through.load(Ordering::Relaxed))
+            .filter(|third| *third != 0)
+            .map(NodeId)
     }
 
     /// The connection to a peer, if there is one.

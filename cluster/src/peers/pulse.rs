@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_host::{StallMeter, Workers};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -362,7 +363,7 @@ impl Peers {
 
     /// Records that `node` has answered this node's beat. While it answers each one, the beat
     /// replaces the heartbeats and the routine pulses.
-    pub fn beat_answered(&self, node: u64, round_trip: Duration) {
+    pub fn beat_answered(&self, node: NodeId, round_trip: Duration) {
         if let Some(entry) = self.0.entry(node) {
             entry
                 .measured

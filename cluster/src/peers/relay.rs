@@ -12,6 +12,7 @@
 use std::io;
 use std::sync::Arc;
 
+use leveret_bytes::NodeId;
 use leveret_host::net::TcpStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
 use tokio::time::timeout;
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 use super::dial::configure;
 use super::open::open;
 use super::{Entry, Inner};
-use crate::wire::hello::{NodeId, Purpose};
+use crate::wire::hello::Purpose;
 use crate::wire::{ReadHalf, WriteHalf};
 
 /// Maximum connections relayed by one node. Each pair of nodes needs six.
@@ -74,12 +75,12 @@ pub(super) async fn serve(
     let place = Arc::clone(&inner.relays).try_acquire_owned();
     let served = async {
         let wanted = timeout(inner.timing.handshake, read.read_u64_le()).await??;
-        if wanted == from.peer.node {
+        if wanted == from.peer.node.0 {
             from.reverse.accept((read, write));
             return Ok((0, 0));
         }
         let reached = match &place {
-            Ok(_) => reach(&inner, wanted).await,
+            Ok(_) => reach(&inner, NodeId(wanted)).await,
             Err(_) => Err(io::ErrorKind::ResourceBusy.into()),
         };
         let outcome = match &reached {

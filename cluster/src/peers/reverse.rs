@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
@@ -24,7 +25,7 @@ use super::{DialError, Entry, Inner, Peers, dial, kind, listen};
 use crate::wire::Stream;
 use crate::wire::frame::{Header, OutFrame};
 use crate::wire::handshake::HandshakeError;
-use crate::wire::hello::{NodeId, Purpose};
+use crate::wire::hello::Purpose;
 use crate::wire::sender::{FrameSender, Lane};
 
 /// This node's requests for reverse connections from one peer.

@@ -5,13 +5,14 @@
 
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use leveret_bytes::NodeId;
 use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use super::{Entry, Inner, Link, Peers, kind};
 use crate::name::NodeName;
 use crate::version::{NEWEST, OLDEST_SERVED, Version, VersionRange};
-use crate::wire::hello::{ClusterId, Hello, NodeId, Purpose};
+use crate::wire::hello::{ClusterId, Hello, Purpose};
 use crate::wire::sender::Lane;
 
 /// The longest build text that is kept, in characters.
@@ -166,7 +167,7 @@ mod tests {
         Me {
             cluster: [1; 16],
             node,
-            disk_id: node,
+            disk_id: node.0,
             boot: 7,
             name: NodeName::parse(&format!("n{node}@h")).expect("a name"),
         }
@@ -176,7 +177,7 @@ mod tests {
     async fn connect(port: u16, versions: VersionRange) -> Result<(), String> {
         let socket = TcpStream::connect(("127.0.0.1", port)).await;
         let stream = split(socket.expect("a connection"));
-        let hello = me(2).hello(Purpose::Raft, versions, false);
+        let hello = me(NodeId(2)).hello(Purpose::Raft, versions, false);
         let hello = hello.expect("random bytes");
         let route = ("127.0.0.1", &Encryption::Generated);
         let cookie = Cookie::new("secret");
@@ -189,14 +190,14 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let config = PeersConfig::new(me(1), Cookie::new("secret"));
+        let config = PeersConfig::new(me(NodeId(1)), Cookie::new("secret"));
         let peers = Peers::new(config, Handlers::default());
         peers.listen(listener);
         peers.set_peers([Peer {
-            node: 2,
+            node: NodeId(2),
             disk_id: None,
             address: NodeAddress {
-                name: me(2).name,
+                name: me(NodeId(2)).name,
                 host: "127.0.0.1".into(),
                 port: silent.local_addr().expect("an address").port(),
             },

@@ -79,6 +79,7 @@ impl Head {
 mod tests {
     use super::super::types::{Membership, log_id};
     use super::*;
+    use crate::raft::types::Term;
 
     #[test]
     fn head_round_trips_and_rejects_truncation() {
@@ -86,10 +87,10 @@ mod tests {
             Membership::new_with_defaults(vec![[1, 2].map(MemberId).into()], [MemberId(3)]);
         let head = Head {
             member: MemberId(7),
-            vote: Some(Vote::new_committed(3, MemberId(7))),
-            purged: Some(log_id(1, 4)),
-            applied: Some(log_id(2, 9)),
-            membership: StoredMembership::new(Some(log_id(1, 0)), membership),
+            vote: Some(Vote::new_committed(Term(3), MemberId(7))),
+            purged: Some(log_id(Term(1), 4)),
+            applied: Some(log_id(Term(2), 9)),
+            membership: StoredMembership::new(Some(log_id(Term(1), 0)), membership),
         };
         let bytes = Bytes::from(head.encode(b"state"));
         let decoded = Head::decode(&bytes).expect("a head");

@@ -33,6 +33,7 @@ use leveret_bytes::{ByteReader, MemberId};
 use super::types::{
     Body, LeaderId, LogId, Membership, Payload, StoredMembership, Vote, body_kind, log_id,
 };
+use crate::raft::types::Term;
 
 /// The encoded size of a vote.
 pub(crate) const VOTE_BYTES: usize = 24;
@@ -138,7 +139,10 @@ pub(crate) fn take_vote(reader: &mut Reader<'_>) -> Result<Vote, Malformed> {
     };
     let term = reader.u64("vote")?;
     let voted_for = reader.member("vote")?;
-    let leader_id = LeaderId { term, voted_for };
+    let leader_id = LeaderId {
+        term: Term(term),
+        voted_for,
+    };
     Ok(Vote {
         leader_id,
         committed,
@@ -156,7 +160,7 @@ pub(crate) fn put_log_id(out: &mut Vec<u8>, id: &LogId) {
 /// # Errors
 /// The input is too short.
 pub(crate) fn take_log_id(reader: &mut Reader<'_>) -> Result<LogId, Malformed> {
-    Ok(log_id(reader.u64("log id")?, reader.u64("log id")?))
+    Ok(log_id(Term(reader.u64("log id")?), reader.u64("log id")?))
 }
 
 /// Appends an optional log id to `out`.
@@ -292,6 +296,7 @@ pub(crate) fn decode_body(bytes: Bytes) -> Result<Body, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::types::Term;
 
     fn membership() -> Membership {
         let configs = [[1, 2, 3], [2, 3, 4 << 16]].map(|ids| ids.map(MemberId).into());
@@ -300,8 +305,8 @@ mod tests {
 
     #[test]
     fn values_round_trip() {
-        let vote = Vote::new_committed(7, MemberId(3));
-        let stored = StoredMembership::new(Some(log_id(2, 5)), membership());
+        let vote = Vote::new_committed(Term(7), MemberId(3));
+        let stored = StoredMembership::new(Some(log_id(Term(2), 5)), membership());
         let mut out = Vec::new();
         put_vote(&mut out, &vote);
         assert_eq!(out.len(), VOTE_BYTES);
@@ -334,7 +339,7 @@ mod tests {
     #[test]
     fn layout_is_stable() {
         let mut out = Vec::new();
-        put_vote(&mut out, &Vote::new(0x0102, MemberId(0x0304)));
+        put_vote(&mut out, &Vote::new(Term(0x0102), MemberId(0x0304)));
         assert_eq!(
             out,
             [

@@ -10,10 +10,9 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::GroupId;
 use leveret_storage::{Journal, Wait};
 use parking_lot::Mutex;
-
-use crate::GroupId;
 
 /// The current cycle of a node's queue groups.
 #[derive(Default)]
@@ -99,25 +98,34 @@ mod tests {
     fn last_group_of_a_cycle_requests_the_strongest_flush() {
         let driver = Driver::default();
         assert_eq!(
-            [256, 512, 513].map(|it| driver.expect(it)),
+            [256, 512, 513].map(|it| driver.expect(GroupId(it))),
             [false, true, true]
         );
-        assert_eq!(driver.arrive(256, Wait::Durable), None);
+        assert_eq!(driver.arrive(GroupId(256), Wait::Durable), None);
         assert!(driver.owe(Wait::Durable));
-        assert_eq!(driver.arrive(513, Wait::Written), None);
+        assert_eq!(driver.arrive(GroupId(513), Wait::Written), None);
         assert!(!driver.owe(Wait::Written));
-        assert_eq!(driver.arrive(512, Wait::Written), Some(Wait::Durable));
+        assert_eq!(
+            driver.arrive(GroupId(512), Wait::Written),
+            Some(Wait::Durable)
+        );
         assert_eq!(driver.end_cycle(), None);
-        assert_eq!(driver.arrive(512, Wait::Written), Some(Wait::Written));
+        assert_eq!(
+            driver.arrive(GroupId(512), Wait::Written),
+            Some(Wait::Written)
+        );
     }
 
     #[test]
     fn group_that_never_appends_delays_one_cycle() {
         let driver = Driver::default();
-        driver.expect(257);
-        assert_eq!(driver.arrive(256, Wait::Durable), None);
+        driver.expect(GroupId(257));
+        assert_eq!(driver.arrive(GroupId(256), Wait::Durable), None);
         assert!(driver.owe(Wait::Durable));
         assert_eq!(driver.end_cycle(), Some(Wait::Durable));
-        assert_eq!(driver.arrive(256, Wait::Durable), Some(Wait::Durable));
+        assert_eq!(
+            driver.arrive(GroupId(256), Wait::Durable),
+            Some(Wait::Durable)
+        );
     }
 }

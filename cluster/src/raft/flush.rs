@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 
-use leveret_storage::{Failure, Location, Wait};
+use leveret_bytes::Location;
+use leveret_storage::{Failure, Wait};
 use parking_lot::Mutex;
 
 /// Called once, on the writing thread or the caller's. Must not block.

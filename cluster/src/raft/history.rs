@@ -1,9 +1,8 @@
 //! Trace events for votes, leaders and applied entries. The simulation checks Raft's safety with them.
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 
 use super::types::{Body, Entry, Vote};
-use crate::GroupId;
 
 const TARGET: &str = "leveret_raft_history";
 
@@ -11,7 +10,7 @@ pub(super) fn voted(group: GroupId, vote: &Vote) {
     if vote.committed {
         let term = vote.leader_id.term;
         let member = vote.leader_id.voted_for.0;
-        tracing::trace!(target: TARGET, group, member, term, "accepted a leader");
+        tracing::trace!(target: TARGET, group = group.0, member, term = term.0, "accepted a leader");
     }
 }
 
@@ -19,7 +18,7 @@ pub(super) fn voted(group: GroupId, vote: &Vote) {
 pub(super) fn stored_vote(group: GroupId, vote: &Vote, is_read: bool) {
     let term = vote.leader_id.term;
     let member = vote.leader_id.voted_for.0;
-    tracing::trace!(target: TARGET, group, member, term, is_read, "stored vote");
+    tracing::trace!(target: TARGET, group = group.0, member, term = term.0, is_read, "stored vote");
 }
 
 pub(super) fn applying(group: GroupId, member: MemberId, entries: &[Entry]) {
@@ -29,6 +28,6 @@ pub(super) fn applying(group: GroupId, member: MemberId, entries: &[Entry]) {
             Body::Normal(payload) => crc32c::crc32c(payload.encoded()),
             _ => 0,
         };
-        tracing::trace!(target: TARGET, group, member = member.0, term, index, checksum = sum(), "applying");
+        tracing::trace!(target: TARGET, group = group.0, member = member.0, term = term.0, index, checksum = sum(), "applying");
     }
 }

@@ -6,6 +6,7 @@
 
 use super::log_index::LogIndex;
 use super::types::{Entry, LogId, Vote};
+use crate::raft::types::Term;
 
 /// What was broken.
 pub(super) type Checked = Result<(), String>;
@@ -28,10 +29,10 @@ pub(super) fn consecutive(mut last: Option<LogId>, entries: &[Entry]) -> Checked
 /// Appended entries continue the log, and the vote for their term is stored before them.
 pub(super) fn append(log: &LogIndex, entries: &[Entry]) -> Checked {
     consecutive(log.last(), entries)?;
-    let voted = log.vote().map_or(0, |vote| vote.leader_id.term);
+    let voted = log.vote().map_or(Term(0), |vote| vote.leader_id.term);
     let term = entries
         .last()
-        .map_or(0, |entry| entry.log_id.leader_id.term);
+        .map_or(Term(0), |entry| entry.log_id.leader_id.term);
     require(term <= voted, || {
         format!("an entry of term {term} precedes that term's vote; the vote has term {voted}")
     })
@@ -95,22 +96,26 @@ pub(super) fn install(applied: Option<LogId>, last: Option<LogId>) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use leveret_bytes::MemberId;
-    use leveret_storage::Location;
+    use leveret_bytes::{Location, MemberId};
     use openraft::entry::RaftEntry;
 
     use super::*;
-    use crate::raft::types::{Body, log_id};
+    use crate::raft::types::{Body, Term, log_id};
 
     fn entries(ids: &[(u64, u64)]) -> Vec<Entry> {
-        let entry = |(term, index): &(u64, u64)| Entry::new(log_id(*term, *index), Body::Blank);
+        let entry =
+            |(term, index): &(u64, u64)| Entry::new(log_id(Term(*term), *index), Body::Blank);
         ids.iter().map(entry).collect()
     }
 
     /// A log that has purged entry 4, has entry 5 of term 2, and has voted in term 3.
     fn log() -> LogIndex {
-        let mut log = LogIndex::restored(None, Some(Vote::new(3, MemberId(1))), Some(log_id(1, 4)));
-        log.push(log_id(2, 5), Location::new(1, 4096), 1);
+        let mut log = LogIndex::restored(
+            None,
+            Some(Vote::new(Term(3), MemberId(1))),
+            Some(log_id(Term(1), 4)),
+        );
+        log.push(log_id(Term(2), 5), Location::new(1, 4096), 1);
         log
     }
 
@@ -134,37 +139,37 @@ mod tests {
     fn member_votes_once_in_a_term() {
         let replaces = |old, new| vote(Some(old), new).is_ok();
         assert!(replaces(
-            Vote::new(3, MemberId(1)),
-            Vote::new(4, MemberId(2))
+            Vote::new(Term(3), MemberId(1)),
+            Vote::new(Term(4), MemberId(2))
         ));
         assert!(replaces(
-            Vote::new(3, MemberId(1)),
-            Vote::new_committed(3, MemberId(2))
+            Vote::new(Term(3), MemberId(1)),
+            Vote::new_committed(Term(3), MemberId(2))
         ));
         assert!(!replaces(
-            Vote::new(3, MemberId(1)),
-            Vote::new(3, MemberId(2))
+            Vote::new(Term(3), MemberId(1)),
+            Vote::new(Term(3), MemberId(2))
         ));
         assert!(!replaces(
-            Vote::new(3, MemberId(1)),
-            Vote::new_committed(2, MemberId(1))
+            Vote::new(Term(3), MemberId(1)),
+            Vote::new_committed(Term(2), MemberId(1))
         ));
         assert!(!replaces(
-            Vote::new_committed(3, MemberId(1)),
-            Vote::new(3, MemberId(1))
+            Vote::new_committed(Term(3), MemberId(1)),
+            Vote::new(Term(3), MemberId(1))
         ));
     }
 
     #[test]
     fn entry_is_logged_committed_applied_and_purged_in_this_order() {
-        let (mut log, before, next) = (log(), Some(log_id(1, 4)), entries(&[(2, 5)]));
-        assert!(commit(&log, Some(log_id(2, 5))).is_ok());
-        assert!(commit(&log, Some(log_id(3, 5))).is_err());
+        let (mut log, before, next) = (log(), Some(log_id(Term(1), 4)), entries(&[(2, 5)]));
+        assert!(commit(&log, Some(log_id(Term(2), 5))).is_ok());
+        assert!(commit(&log, Some(log_id(Term(3), 5))).is_err());
         assert!(apply(&log, before, &next).is_err(), "it is not committed");
-        log.committed = Some(log_id(2, 5));
+        log.committed = Some(log_id(Term(2), 5));
         assert!(apply(&log, before, &next).is_ok());
         assert!(apply(&log, log.committed, &next).is_err(), "it is applied");
         assert!(commit(&log, before).is_err() && install(log.committed, before).is_err());
-        assert!(purge(5, log_id(2, 5)).is_ok() && purge(4, log_id(2, 5)).is_err());
+        assert!(purge(5, log_id(Term(2), 5)).is_ok() && purge(4, log_id(Term(2), 5)).is_err());
     }
 }

@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use leveret_bytes::MemberId;
-use leveret_storage::{Location, Record, RecordKind, ReplayError};
+use leveret_bytes::{Location, MemberId};
+use leveret_storage::{Record, RecordKind, ReplayError};
 
 use super::codec::{self, Reader};
 use super::types::{LogId, Term, Vote, log_id};
@@ -277,7 +277,7 @@ impl LogIndex {
     /// The record is malformed or contradicts earlier records.
     pub fn replay(&mut self, record: &Record) -> Result<(), ReplayError> {
         let header = &record.header;
-        let id = log_id(header.term, header.index);
+        let id = log_id(Term(header.term), header.index);
         if header.index > INDEX_MAX {
             return Err(format!("log index {} is out of range", header.index).into());
         }
@@ -325,14 +325,14 @@ impl LogIndex {
         }
         if self
             .last()
-            .is_some_and(|last| last.leader_id.term > header.term)
+            .is_some_and(|last| last.leader_id.term > Term(header.term))
         {
             return Err(format!("entry {next} has a lower term than its predecessor").into());
         }
         if !(1..=3).contains(&record.payload.first().copied().unwrap_or(0)) {
             return Err(format!("entry {next} has an unknown type").into());
         }
-        let id = log_id(header.term, header.index);
+        let id = log_id(Term(header.term), header.index);
         self.push(id, record.location, record.payload.len());
         Ok(())
     }
@@ -347,6 +347,8 @@ pub(super) fn encode_vote(vote: &Vote) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::GroupId;
+
     use super::*;
 
     fn at(offset: u64) -> Location {
@@ -363,7 +365,7 @@ mod tests {
         let mut index = LogIndex::default();
         for (place, term) in [1, 1, 2, 2, 2, 5].into_iter().enumerate() {
             index.push(
-                log_id(term, place as u64),
+                log_id(Term(term), place as u64),
                 at(place as u64),
                 10 * (place + 1),
             );
@@ -374,39 +376,42 @@ mod tests {
     #[test]
     fn index_tracks_term_location_and_size() {
         let index = filled();
-        assert_eq!(index.last(), Some(log_id(5, 5)));
-        assert_eq!(index.id_of(1), Some(log_id(1, 1)));
-        assert_eq!(index.id_of(4), Some(log_id(2, 4)));
+        assert_eq!(index.last(), Some(log_id(Term(5), 5)));
+        assert_eq!(index.id_of(1), Some(log_id(Term(1), 1)));
+        assert_eq!(index.id_of(4), Some(log_id(Term(2), 4)));
         assert_eq!(index.id_of(6), None);
         assert_eq!(index.location_of(3), Some(at(3)));
         assert_eq!(index.bytes_of(3), Some(40));
         assert_eq!(index.bytes_of(0), Some(10));
         assert_eq!(bytes(&index), 210);
-        let keys = index.key_log_ids(log_id(1, 0)..=log_id(5, 5));
-        assert_eq!(keys, [log_id(1, 1), log_id(2, 4), log_id(5, 5)]);
-        let keys = index.key_log_ids(log_id(2, 3)..=log_id(2, 4));
-        assert_eq!(keys, [log_id(2, 4)]);
+        let keys = index.key_log_ids(log_id(Term(1), 0)..=log_id(Term(5), 5));
         assert_eq!(
-            index.key_log_ids(log_id(2, 3)..=log_id(2, 3)),
-            [log_id(2, 3)]
+            keys,
+            [log_id(Term(1), 1), log_id(Term(2), 4), log_id(Term(5), 5)]
+        );
+        let keys = index.key_log_ids(log_id(Term(2), 3)..=log_id(Term(2), 4));
+        assert_eq!(keys, [log_id(Term(2), 4)]);
+        assert_eq!(
+            index.key_log_ids(log_id(Term(2), 3)..=log_id(Term(2), 3)),
+            [log_id(Term(2), 3)]
         );
     }
 
     #[test]
     fn purge_keeps_later_entries() {
         let mut index = filled();
-        index.purge(log_id(2, 3));
+        index.purge(log_id(Term(2), 3));
         assert_eq!((index.first_index(), index.next_index()), (4, 6));
-        assert_eq!(index.id_of(3), Some(log_id(2, 3)));
+        assert_eq!(index.id_of(3), Some(log_id(Term(2), 3)));
         assert_eq!(index.id_of(2), None);
-        assert_eq!(index.id_of(4), Some(log_id(2, 4)));
+        assert_eq!(index.id_of(4), Some(log_id(Term(2), 4)));
         assert_eq!(bytes(&index), 110);
-        index.purge(log_id(1, 1));
-        assert_eq!(index.purged(), Some(log_id(2, 3)));
-        index.purge(log_id(7, 100));
-        assert_eq!(index.last(), Some(log_id(7, 100)));
-        index.push(log_id(7, 101), at(9), 1);
-        assert_eq!(index.id_of(101), Some(log_id(7, 101)));
+        index.purge(log_id(Term(1), 1));
+        assert_eq!(index.purged(), Some(log_id(Term(2), 3)));
+        index.purge(log_id(Term(7), 100));
+        assert_eq!(index.last(), Some(log_id(Term(7), 100)));
+        index.push(log_id(Term(7), 101), at(9), 1);
+        assert_eq!(index.id_of(101), Some(log_id(Term(7), 101)));
         assert_eq!(bytes(&index), 1);
     }
 
@@ -416,7 +421,7 @@ mod tests {
             header: leveret_storage::RecordHeader {
                 kind: RecordKind::Purge,
                 flags: 0,
-                group: 256,
+                group: GroupId(256),
                 index: 2,
                 term,
                 len: 0,
@@ -433,36 +438,39 @@ mod tests {
     fn truncation_sets_barrier() {
         let mut index = filled();
         index.truncate_after(Some(2), at(6));
-        assert_eq!(index.last(), Some(log_id(2, 2)));
-        index.push(log_id(6, 3), at(7), 1);
-        index.push(log_id(6, 4), at(8), 1);
+        assert_eq!(index.last(), Some(log_id(Term(2), 2)));
+        index.push(log_id(Term(6), 3), at(7), 1);
+        index.push(log_id(Term(6), 4), at(8), 1);
         assert_eq!(index.barrier(), Some(at(6)));
         assert!(index.follows(2) && !index.follows(3) && index.follows(4));
         assert!(!index.follows(0) && !index.follows(5));
         index.truncate_after(Some(3), at(9));
-        index.push(log_id(8, 4), at(10), 1);
+        index.push(log_id(Term(8), 4), at(10), 1);
         assert!(!index.follows(3) && !index.follows(4));
-        index.purge(log_id(2, 2));
+        index.purge(log_id(Term(2), 2));
         assert!(!index.follows(4));
-        index.purge(log_id(6, 3));
+        index.purge(log_id(Term(6), 3));
         assert_eq!(index.barrier(), None);
         index.truncate_after(None, at(11));
-        assert_eq!(index.last(), Some(log_id(6, 3)));
+        assert_eq!(index.last(), Some(log_id(Term(6), 3)));
     }
 
     #[test]
     fn purge_point_follows_locations() {
         let index = filled();
-        let limit = log_id(5, 5);
+        let limit = log_id(Term(5), 5);
         let places: Vec<_> = index.slots.iter().map(|slot| slot.location).collect();
         let (end, last) = (at(1000), places[places.len() - 1]);
-        assert_eq!(index.purge_point(end, limit), Some(log_id(5, 5)));
-        assert_eq!(index.purge_point(last, limit), Some(log_id(2, 4)));
+        assert_eq!(index.purge_point(end, limit), Some(log_id(Term(5), 5)));
+        assert_eq!(index.purge_point(last, limit), Some(log_id(Term(2), 4)));
         assert_eq!(
             index.purge_point(places[places.len() - 2], limit),
-            Some(log_id(2, 3))
+            Some(log_id(Term(2), 3))
         );
-        assert_eq!(index.purge_point(end, log_id(2, 2)), Some(log_id(2, 2)));
+        assert_eq!(
+            index.purge_point(end, log_id(Term(2), 2)),
+            Some(log_id(Term(2), 2))
+        );
         assert_eq!(index.purge_point(places[0], limit), None);
         assert_eq!(index.replay_from(at(50)), at(0));
         assert_eq!(LogIndex::default().replay_from(at(50)), at(50));

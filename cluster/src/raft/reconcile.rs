@@ -131,6 +131,8 @@ pub fn next(present: &Present<'_>, wanted: &Wanted) -> Step {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::NodeId;
+
     use super::super::types::member_id;
     use super::*;
 
@@ -205,10 +207,10 @@ mod tests {
     #[test]
     fn node_with_lost_log_replaces_its_old_member_id() {
         let (one, two, old, new) = (
-            member_id(1, 0),
-            member_id(2, 0),
-            member_id(3, 0),
-            member_id(3, 1),
+            member_id(NodeId(1), 0),
+            member_id(NodeId(2), 0),
+            member_id(NodeId(3), 0),
+            member_id(NodeId(3), 1),
         );
         let near = &[(one, 0), (two, 1), (new, 2)];
         let step = |now: &Membership| step_of(one, now, near, &[one, two, new], &[old]);
@@ -222,8 +224,9 @@ mod tests {
 
     #[test]
     fn dead_learner_does_not_block_other_promotions() {
-        let [one, four, five] = [1, 4, 5].map(|node| member_id(node, 0));
-        let [(two, dead), (three, again)] = [2, 3].map(|n| (member_id(n, 0), member_id(n, 1)));
+        let [one, four, five] = [1, 4, 5].map(|node| member_id(NodeId(node), 0));
+        let [(two, dead), (three, again)] =
+            [2, 3].map(|n| (member_id(NodeId(n), 0), member_id(NodeId(n), 1)));
         let near = &[(one, 0), (again, 1), (four, 0), (five, 0)];
         let wanted = [one, dead, again, four, five];
         let step = |now: &Membership| step_of(one, now, near, &wanted, &[two, three]);
@@ -239,8 +242,8 @@ mod tests {
     /// Regression from simulation seed 3958: a dead fourth voter cost the majority permanently.
     #[test]
     fn leader_with_stale_metadata_adds_no_dead_member() {
-        let (one, three) = (member_id(1, 0), member_id(3, 0));
-        let [oldest, older, newer] = [0, 3, 4].map(|epoch| member_id(2, epoch));
+        let (one, three) = (member_id(NodeId(1), 0), member_id(NodeId(3), 0));
+        let [oldest, older, newer] = [0, 3, 4].map(|epoch| member_id(NodeId(2), epoch));
         let near = &[(one, 0), (older, 1), (newer, 1), (three, 2)];
         let step = |now: &Membership| step_of(one, now, near, &[one, older, three], &[oldest]);
         let votes = membership(&[&[one, newer, three]], &[]);

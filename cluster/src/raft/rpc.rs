@@ -20,8 +20,7 @@
 //! ```
 
 use bytes::Bytes;
-use leveret_bytes::MemberId;
-use leveret_storage::Location;
+use leveret_bytes::{Location, MemberId};
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -34,6 +33,7 @@ use super::codec::{
     take_vote,
 };
 use super::types::{Entry, LogId, SnapshotMeta, Types, Vote};
+use crate::raft::types::Term;
 
 /// Kinds of frames on `raft` connections. Never renumber.
 pub mod kind {
@@ -202,7 +202,7 @@ pub fn decode_vote<R: AsyncRuntime>(
     let last_log_id = take_optional_log_id(&mut reader)?;
     reader.end("vote")?;
     let mut request = VoteRequest::new(vote, last_log_id);
-    let term_before = vote.leader_id.term.saturating_sub(1);
+    let term_before = Term(vote.leader_id.term.0.saturating_sub(1));
     request.leadership_transfer_from =
         is_transfer.then(|| Vote::new_committed(term_before, MemberId(0)));
     Ok((target, request))
@@ -365,6 +365,7 @@ mod tests {
 
     use super::super::types::{Body, Membership, Payload, StoredMembership, TokioTypes, log_id};
     use super::*;
+    use crate::raft::types::Term;
 
     type Runtime = crate::raft::runtime::NodeRuntime;
 
@@ -383,13 +384,13 @@ mod tests {
             Body::Membership(membership),
         ];
         let entries = bodies.into_iter().enumerate().map(|(at, body)| Entry {
-            log_id: log_id(3, 10 + at as u64),
+            log_id: log_id(Term(3), 10 + at as u64),
             body,
             location: Location::ZERO,
         });
         AppendEntriesRequest {
-            vote: Vote::new_committed(3, MemberId(1)),
-            prev_log_id: Some(log_id(2, 9)),
+            vote: Vote::new_committed(Term(3), MemberId(1)),
+            prev_log_id: Some(log_id(Term(2), 9)),
             entries: entries.collect(),
             leader_commit: None,
         }
@@ -423,11 +424,11 @@ mod tests {
 
     #[test]
     fn votes_transfers_and_replies_round_trip() {
-        let vote = Vote::new(4, MemberId(2));
+        let vote = Vote::new(Term(4), MemberId(2));
         let results: [StreamAppendResult<TokioTypes>; 4] = [
             Ok(None),
-            Ok(Some(log_id(1, 2))),
-            Err(StreamAppendError::Conflict(log_id(3, 4))),
+            Ok(Some(log_id(Term(1), 2))),
+            Err(StreamAppendError::Conflict(log_id(Term(3), 4))),
             Err(StreamAppendError::HigherVote(vote)),
         ];
         for result in results {
@@ -435,8 +436,8 @@ mod tests {
             assert_eq!(decode_appended::<Runtime>(&bytes), Ok(result));
             assert!(decode_appended::<Runtime>(&bytes[..bytes.len() - 1]).is_err());
         }
-        let mut asked = VoteRequest::<TokioTypes>::new(vote, Some(log_id(1, 2)));
-        asked.leadership_transfer_from = Some(Vote::new_committed(3, MemberId(0)));
+        let mut asked = VoteRequest::<TokioTypes>::new(vote, Some(log_id(Term(1), 2)));
+        asked.leadership_transfer_from = Some(Vote::new_committed(Term(3), MemberId(0)));
         let bytes = encode_vote::<Runtime>(MemberId(9), &asked);
         assert_eq!(decode_vote::<Runtime>(&bytes), Ok((MemberId(9), asked)));
         let voted = VoteResponse::<TokioTypes>::new(vote, None, true);
@@ -451,10 +452,10 @@ mod tests {
             Ok(()),
             Err(TransferLeaderError::VoteChanged {
                 expected: vote,
-                actual: Vote::new_committed(5, MemberId(1)),
+                actual: Vote::new_committed(Term(5), MemberId(1)),
             }),
             Err(TransferLeaderError::LogNotFlushed {
-                expected: Some(log_id(1, 2)),
+                expected: Some(log_id(Term(1), 2)),
                 actual: None,
             }),
         ];
@@ -466,12 +467,12 @@ mod tests {
 
     #[test]
     fn snapshot_messages_round_trip() {
-        let vote = Vote::new_committed(4, MemberId(2));
+        let vote = Vote::new_committed(Term(4), MemberId(2));
         let membership =
             Membership::new_with_defaults(vec![BTreeSet::from([MemberId(1), MemberId(2)])], []);
         let meta = SnapshotMeta {
-            last_log_id: Some(log_id(3, 8)),
-            last_membership: StoredMembership::new(Some(log_id(1, 1)), membership),
+            last_log_id: Some(log_id(Term(3), 8)),
+            last_membership: StoredMembership::new(Some(log_id(Term(1), 1)), membership),
         };
         let bytes = encode_snapshot(MemberId(3), &vote, &meta);
         assert_eq!(decode_snapshot(&bytes), Ok((MemberId(3), vote, meta)));

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use leveret_storage::{RecordKind, checkpoint};
 use openraft::rt::AsyncRuntime;
 
@@ -19,7 +19,8 @@ use super::log_index::LogIndex;
 use super::log_storage::RaftLog;
 use super::state_machine::{Committed, ReplicatedState};
 use super::types::{Body, Membership, StoredMembership, log_id};
-use crate::{GroupId, LogStore, RecoveredGroup};
+use crate::raft::types::Term;
+use crate::{LogStore, RecoveredGroup};
 
 impl LogStore {
     /// The state with which a new replica starts: a log whose first entry makes `voters` the
@@ -41,7 +42,7 @@ impl LogStore {
                 .journal()
                 .append(RecordKind::Entry, 0, group, 0, 0, body, true)
                 .map_err(io::Error::other)?;
-            seeded.index.push(log_id(0, 0), location, bytes);
+            seeded.index.push(log_id(Term(0), 0), location, bytes);
         }
         Ok(seeded)
     }
@@ -84,7 +85,7 @@ impl LogStore {
                 return Err(io::Error::other(failure.reason.clone()));
             }
         }
-        let applied = Some(log_id(0, 0));
+        let applied = Some(log_id(Term(0), 0));
         let sole_voter = Membership::new_with_defaults(vec![BTreeSet::from([member])], []);
         let head = Head {
             member,

@@ -33,7 +33,7 @@ impl LogStore {
             let kind = RecordKind::Entry;
             let location = self
                 .journal()
-                .append(kind, 0, group, id.index, term, body, true)
+                .append(kind, 0, group, id.index, term.0, body, true)
                 .map_err(io::Error::other)?;
             index.push(id, location, bytes);
             groups += 1;

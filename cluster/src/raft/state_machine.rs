@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use leveret_bytes::MemberId;
+use leveret_bytes::{Location, MemberId};
 use leveret_host::sync::WaitMutex;
+use leveret_storage::Wait;
 use leveret_storage::checkpoint::CheckpointError;
-use leveret_storage::{Location, Wait};
 use openraft::OptionalSend;
 use openraft::rt::{AsyncRuntime, Oneshot, OneshotSender, Watch, WatchSender};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -245,7 +245,7 @@ impl<R: AsyncRuntime> Writer<R> {
         position: Position,
     ) -> io::Result<()> {
         let (result_tx, waits) = R::Oneshot::channel();
-        let last = Location::from_u64(position.end.to_u64().saturating_sub(1));
+        let last = Location(position.end.0.saturating_sub(1));
         if self.store.journal().durable() < position.end {
             let flushed = Box::new(move |result| {
                 let _ = result_tx.send(result);
@@ -616,7 +616,7 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftStateMachine<Types<R>> for StateMa
                     if !self.writer.state.waits.swap(true, Ordering::AcqRel) {
                         let group = self.writer.log.group();
                         tracing::warn!(
-                            group,
+                            group = group.0,
                             %error,
                             "cannot write the checkpoint of a received snapshot; this replica \
                              lags until a retry succeeds. Free disk space"

@@ -17,15 +17,35 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use leveret_bytes::MemberId;
-use leveret_storage::Location;
+use leveret_bytes::{GroupId, Location, MemberId, NodeId};
 use openraft::type_config::AsyncRuntime;
+use openraft::vote::RaftTerm;
 use openraft::{EntryPayload, LogId as RaftLogId, RaftTypeConfig};
 
-use crate::GroupId;
+leveret_bytes::ids! {
+    /// A Raft term. It is defined here because openraft needs a trait on it.
+    Term(u64);
+    /// A term that also rises when its group is recreated: see [`lasting_term`]. Sessions and the
+    /// messages to and from a leader name terms in this form.
+    LastingTerm(u64);
+}
 
-/// A Raft term.
-pub type Term = u64;
+/// openraft's test suite numbers its terms.
+impl From<u64> for Term {
+    fn from(number: u64) -> Term {
+        Term(number)
+    }
+}
+
+impl RaftTerm for Term {
+    fn next(&self) -> Term {
+        Term(self.0.next())
+    }
+
+    fn as_u64(&self) -> Option<u64> {
+        Some(self.0)
+    }
+}
 
 /// A leader or candidate, and its term. A term has at most one leader.
 pub type LeaderId = openraft::impls::leader_id_std::LeaderId<Term, MemberId>;
@@ -70,7 +90,7 @@ const TERM_BITS: u32 = 40;
 /// The sort key of candidates after the leader of `term` fails. It is a hash, to spread the groups'
 /// leaders over the nodes. Replication prefers the first members; see `network::quorum`.
 pub fn rank(group: GroupId, member: MemberId, term: Term) -> u64 {
-    let mut hash = u64::from(group) << 32 ^ term ^ member.0.rotate_left(17);
+    let mut hash = u64::from(group.0) << 32 ^ term.0 ^ member.0.rotate_left(17);
     // splitmix64
     hash = hash.wrapping_add(0x9e37_79b9_7f4a_7c15);
     hash = (hash ^ hash >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -80,19 +100,19 @@ pub fn rank(group: GroupId, member: MemberId, term: Term) -> u64 {
 
 /// The member id of `node` (16 bits) in a group's first generation. A node that lost the group's
 /// log rejoins under the next `epoch`.
-pub const fn member_id(node: u64, epoch: u16) -> MemberId {
+pub const fn member_id(node: NodeId, epoch: u16) -> MemberId {
     member_of(0, node, epoch)
 }
 
 /// The member id of `node` (16 bits) for a group generation and log epoch. A group is recreated in
 /// the next generation when a majority has lost its log.
-pub const fn member_of(generation: u32, node: u64, epoch: u16) -> MemberId {
-    MemberId((generation as u64) << 32 | node << 16 | epoch as u64)
+pub const fn member_of(generation: u32, node: NodeId, epoch: u16) -> MemberId {
+    MemberId((generation as u64) << 32 | node.0 << 16 | epoch as u64)
 }
 
 /// The node id of a member.
-pub const fn node_of(member: MemberId) -> u64 {
-    member.0 >> 16 & 0xffff
+pub const fn node_of(member: MemberId) -> NodeId {
+    NodeId(member.0 >> 16 & 0xffff)
 }
 
 /// The generation of its group that a member belongs to.
@@ -115,13 +135,13 @@ pub const fn admission_of(member: MemberId) -> u16 {
 }
 
 /// A term that keeps rising across group generations, although the Raft term restarts in each.
-pub const fn lasting_term(generation: u32, term: Term) -> u64 {
-    (generation as u64) << TERM_BITS | term
+pub const fn lasting_term(generation: u32, term: Term) -> LastingTerm {
+    LastingTerm((generation as u64) << TERM_BITS | term.0)
 }
 
 /// Raft's own part of a [`lasting_term`].
-pub const fn raft_term(lasting: u64) -> Term {
-    lasting & ((1 << TERM_BITS) - 1)
+pub const fn raft_term(lasting: LastingTerm) -> Term {
+    Term(lasting.0 & ((1 << TERM_BITS) - 1))
 }
 
 /// The log epoch of a member.
@@ -340,24 +360,24 @@ mod tests {
 
     #[test]
     fn member_id_packs_node_and_epoch() {
-        let member = member_id(7, 3);
-        assert_eq!((node_of(member), epoch_of(member)), (7, 3));
-        assert!(member_id(7, 4) > member);
-        let later = member_of(2, 7, 3);
+        let member = member_id(NodeId(7), 3);
+        assert_eq!((node_of(member), epoch_of(member)), (NodeId(7), 3));
+        assert!(member_id(NodeId(7), 4) > member);
+        let later = member_of(2, NodeId(7), 3);
         assert_eq!(
             (generation_of(later), node_of(later), epoch_of(later)),
-            (2, 7, 3)
+            (2, NodeId(7), 3)
         );
-        assert!(member_of(GENERATION_MAX, 0xffff, 0xffff) > later && later > member);
+        assert!(member_of(GENERATION_MAX, NodeId(0xffff), 0xffff) > later && later > member);
     }
 
     #[test]
     fn lasting_term_rises_across_generations() {
-        let early = lasting_term(0, 900);
-        assert_eq!(early, 900);
-        let late = lasting_term(GENERATION_MAX, 3);
-        assert!(late > lasting_term(1, 900) && lasting_term(1, 1) > early);
-        assert_eq!(raft_term(late), 3);
+        let early = lasting_term(0, Term(900));
+        assert_eq!(early, LastingTerm(900));
+        let late = lasting_term(GENERATION_MAX, Term(3));
+        assert!(late > lasting_term(1, Term(900)) && lasting_term(1, Term(1)) > early);
+        assert_eq!(raft_term(late), Term(3));
     }
 
     #[test]

@@ -7,20 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_storage::{ReadError, RecordKind};
 use openraft::rt::{AsyncRuntime, WatchReceiver};
 
 use super::message::{Fetch, Offered, WantedEntries, mark_in};
 use super::table::{Action, Finding, UnreadableEntry, decide};
 use super::{Salvage, Standing};
+use crate::is_placed;
 use crate::raft::group::RaftGroup;
 use crate::raft::log_storage::{READ_BYTES_MAX, RaftLog};
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{LogId, Membership, generation_of, log_id, node_of};
+use crate::raft::types::{LogId, Membership, Term, generation_of, log_id, node_of};
 use crate::timeouts::LEADER_LEASE;
-use crate::wire::hello::NodeId;
-use crate::{GroupId, is_placed};
 
 /// Limit on the entries of one answer.
 const ENTRIES_MAX: usize = 4096;
@@ -56,7 +55,11 @@ impl Source for &RaftLog {
         let record = self.with_index(|log| log.location_of(id.index));
         let record = self.journal().read(record?).ok()?;
         let header = record.header;
-        let found = (header.kind, header.group, log_id(header.term, header.index));
+        let found = (
+            header.kind,
+            header.group,
+            log_id(Term(header.term), header.index),
+        );
         (found == (RecordKind::Entry, self.group(), id)).then_some(record.payload)
     }
 }

@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 
 use bytes::BufMut;
+use leveret_bytes::NodeId;
 
 use crate::raft::codec::{Malformed, Reader};
-use crate::wire::hello::NodeId;
 
 const WHAT: &str = "applied members";
 
@@ -55,7 +55,7 @@ impl AppliedMembers {
         out.put_u64_le(self.membership);
         out.put_u16_le(self.boots.len() as u16);
         for (node, boot) in &self.boots {
-            out.put_u64_le(*node);
+            out.put_u64_le(node.0);
             out.put_u64_le(*boot);
         }
     }
@@ -67,7 +67,7 @@ impl AppliedMembers {
     pub fn take(reader: &mut Reader<'_>) -> Result<AppliedMembers, Malformed> {
         let (membership, mut boots) = (reader.u64(WHAT)?, BTreeMap::new());
         for _ in 0..reader.u16(WHAT)? {
-            boots.insert(reader.u64(WHAT)?, reader.u64(WHAT)?);
+            boots.insert(NodeId(reader.u64(WHAT)?), reader.u64(WHAT)?);
         }
         Ok(AppliedMembers { membership, boots })
     }
@@ -119,16 +119,16 @@ mod tests {
     use super::*;
 
     fn applied(membership: u64, boot: u64) -> AppliedMembers {
-        let boots = [(1, boot)].into();
+        let boots = [(NodeId(1), boot)].into();
         AppliedMembers { membership, boots }
     }
 
     #[test]
     fn only_a_boot_that_a_later_membership_lacks_shows_a_fork() {
-        assert!(applied(5, 101).has_forked_from(&applied(9, 100), 1));
-        assert!(!applied(5, 100).has_forked_from(&applied(9, 100), 1));
-        assert!(!applied(9, 101).has_forked_from(&applied(9, 100), 1));
-        assert!(!applied(5, 101).has_forked_from(&applied(9, 100), 2));
+        assert!(applied(5, 101).has_forked_from(&applied(9, 100), NodeId(1)));
+        assert!(!applied(5, 100).has_forked_from(&applied(9, 100), NodeId(1)));
+        assert!(!applied(9, 101).has_forked_from(&applied(9, 100), NodeId(1)));
+        assert!(!applied(5, 101).has_forked_from(&applied(9, 100), NodeId(2)));
     }
 
     #[test]
@@ -143,19 +143,19 @@ mod tests {
     fn membership_is_lost_only_once_all_peers_lack_it() {
         let mut lineage = Lineage {
             stored: 9,
-            peers: [(2, Position::default())].into(),
+            peers: [(NodeId(2), Position::default())].into(),
             ..Lineage::default()
         };
-        assert!(lineage.is_lost(&[2]) && !lineage.is_lost(&[2, 3]));
+        assert!(lineage.is_lost(&[NodeId(2)]) && !lineage.is_lost(&[2, 3].map(NodeId)));
         lineage.logged = 9;
-        assert!(!lineage.is_lost(&[2]) && lineage.is_peer_outdated(2));
+        assert!(!lineage.is_lost(&[NodeId(2)]) && lineage.is_peer_outdated(NodeId(2)));
     }
 
     #[test]
     fn restart_with_empty_metadata_keeps_the_boots_of_the_first_membership() {
         let saved = AppliedMembers {
             membership: 0,
-            boots: [(1, 7), (2, 9)].into(),
+            boots: [(NodeId(1), 7), (NodeId(2), 9)].into(),
         };
         let mut known = saved.clone();
         known.advance(AppliedMembers::default());

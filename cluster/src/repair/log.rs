@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use leveret_storage::{Location, RecordHeader, RecordKind};
+use leveret_bytes::Location;
+use leveret_storage::{RecordHeader, RecordKind};
 
 use super::entries::{peers_have_all_commits, previous_in_term};
 use super::message::Offered;
@@ -17,7 +18,7 @@ use super::table::{Action, Cover, Finding, Gap, decide};
 use crate::is_placed;
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{self, Reader};
-use crate::raft::types::{Body, LogId, Membership, body_kind, generation_of, log_id};
+use crate::raft::types::{Body, LogId, Membership, Term, body_kind, generation_of, log_id};
 
 /// Where the payload of an entry is.
 #[derive(Clone, Debug, Default)]
@@ -89,7 +90,7 @@ impl PiecedLog {
         location: Location,
         payload: Option<&[u8]>,
     ) -> bool {
-        let id = log_id(header.term, header.index);
+        let id = log_id(Term(header.term), header.index);
         match (header.kind, payload) {
             _ if location < self.from => {}
             (RecordKind::Entry, _) => {
@@ -210,7 +211,7 @@ impl PiecedLog {
     /// The entry to ask the peers for, unless the log is complete.
     pub(super) fn wanted(&self) -> Option<LogId> {
         if self.lacks_checkpoint {
-            Some(log_id(0, 0))
+            Some(log_id(Term(0), 0))
         } else {
             self.chain().err()
         }
@@ -356,7 +357,7 @@ impl PiecedLog {
         leveret_host::reached("a salvage cuts a log");
         self.was_cut = true;
         if std::mem::take(&mut self.lacks_checkpoint) {
-            self.limit = Some(log_id(0, 0));
+            self.limit = Some(log_id(Term(0), 0));
         }
         while let Err(gap) = self.chain() {
             self.limit = Some(gap);

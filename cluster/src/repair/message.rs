@@ -21,15 +21,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
-use leveret_bytes::MemberId;
-use leveret_storage::Location;
+use leveret_bytes::{GroupId, Location, MemberId, NodeId, QueueId};
 
 use super::lineage::{AppliedMembers, Position};
-use crate::GroupId;
 use crate::ids::{Boot, DiskId};
 use crate::raft::codec::{self, Malformed, Reader};
 use crate::raft::types::{LogId, Membership, Vote};
-use crate::wire::hello::NodeId;
 
 const WHAT: &str = "repair message";
 const ENTRIES: u8 = 1;
@@ -59,7 +56,7 @@ pub(super) fn put_mark(out: &mut Vec<u8>, mark: Option<&Mark>) {
     if let Some(mark) = mark {
         out.put_u64_le(mark.disk.0);
         out.put_u64_le(mark.boot.0);
-        out.put_u64_le(mark.durable.to_u64());
+        out.put_u64_le(mark.durable.0);
     }
 }
 
@@ -70,7 +67,7 @@ pub(super) fn take_mark(reader: &mut Reader<'_>) -> Result<Option<Mark>, Malform
     Ok(Some(Mark {
         disk: DiskId(reader.u64(WHAT)?),
         boot: Boot(reader.u64(WHAT)?),
-        durable: Location::from_u64(reader.u64(WHAT)?),
+        durable: Location(reader.u64(WHAT)?),
     }))
 }
 
@@ -86,7 +83,7 @@ pub struct Report {
 
 impl Report {
     fn put(&self, out: &mut Vec<u8>) {
-        out.put_u64_le(self.group.into());
+        out.put_u64_le(self.group.0.into());
         out.put_u64_le(self.generation.into());
         codec::put_vote(out, &self.vote);
         codec::put_optional_log_id(out, self.last.as_ref());
@@ -95,7 +92,7 @@ impl Report {
 
     fn take(reader: &mut Reader<'_>) -> Result<Report, Malformed> {
         Ok(Report {
-            group: take_u32(reader)?,
+            group: GroupId(take_u32(reader)?),
             generation: take_u32(reader)?,
             vote: codec::take_vote(reader)?,
             last: codec::take_optional_log_id(reader)?,
@@ -196,7 +193,7 @@ pub enum Fetch {
         /// The group.
         group: GroupId,
         /// The id of the queue.
-        queue: u64,
+        queue: QueueId,
         /// The sequence numbers of the messages.
         seqs: Range<u64>,
     },
@@ -214,20 +211,20 @@ impl Fetch {
         match self {
             Fetch::Entries(wanted) => {
                 out.push(ENTRIES);
-                out.put_u64_le(wanted.group.into());
+                out.put_u64_le(wanted.group.0.into());
                 out.put_u64_le(wanted.generation.into());
                 codec::put_log_id(&mut out, &wanted.anchor);
                 out.put_u64_le(wanted.first);
             }
             Fetch::Messages { group, queue, seqs } => {
                 out.push(MESSAGES);
-                for number in [u64::from(*group), *queue, seqs.start, seqs.end] {
+                for number in [u64::from(group.0), queue.0, seqs.start, seqs.end] {
                     out.put_u64_le(number);
                 }
             }
             Fetch::Report { group } => {
                 out.push(REPORT);
-                out.put_u64_le((*group).into());
+                out.put_u64_le(group.0.into());
             }
         }
         out
@@ -241,18 +238,18 @@ impl Fetch {
         let reader = &mut Reader::new(bytes);
         match reader.u8(WHAT)? {
             ENTRIES => Ok(Fetch::Entries(WantedEntries {
-                group: take_u32(reader)?,
+                group: GroupId(take_u32(reader)?),
                 generation: take_u32(reader)?,
                 anchor: codec::take_log_id(reader)?,
                 first: reader.u64(WHAT)?,
             })),
             MESSAGES => Ok(Fetch::Messages {
-                group: take_u32(reader)?,
-                queue: reader.u64(WHAT)?,
+                group: GroupId(take_u32(reader)?),
+                queue: QueueId(reader.u64(WHAT)?),
                 seqs: reader.u64(WHAT)?..reader.u64(WHAT)?,
             }),
             REPORT => Ok(Fetch::Report {
-                group: take_u32(reader)?,
+                group: GroupId(take_u32(reader)?),
             }),
             _ => Err(Malformed(WHAT)),
         }
@@ -262,7 +259,7 @@ impl Fetch {
 /// Appends the marks that a node remembers of its peers to an encoded [`Fetch::Entries`].
 pub(super) fn put_marks(request: &mut Vec<u8>, marks: &BTreeMap<NodeId, Mark>) {
     for (node, mark) in marks {
-        request.put_u64_le(*node);
+        request.put_u64_le(node.0);
         put_mark(request, Some(mark));
     }
 }
@@ -271,7 +268,7 @@ pub(super) fn put_marks(request: &mut Vec<u8>, marks: &BTreeMap<NodeId, Mark>) {
 pub(super) fn mark_in(request: &[u8], node: NodeId) -> Option<Mark> {
     let reader = &mut Reader::new(request.get(ENTRIES_BYTES..)?);
     let mut marks = std::iter::from_fn(|| reader.u64(WHAT).ok().zip(take_mark(reader).ok()?));
-    marks.find_map(|(of, mark)| (of == node).then_some(mark))
+    marks.find_map(|(of, mark)| (NodeId(of) == node).then_some(mark))
 }
 
 /// Appends the ids of entries that are known to be committed to an encoded [`Fetch::Messages`].

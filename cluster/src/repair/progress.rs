@@ -11,15 +11,13 @@ use std::io;
 use std::path::Path;
 
 use bytes::BufMut;
-use leveret_storage::Location;
+use leveret_bytes::{GroupId, Location, NodeId};
 use leveret_storage::disk::{Disk, small};
 
 use super::lineage::AppliedMembers;
 use super::message::{Mark, put_mark, take_mark};
-use crate::GroupId;
 use crate::ids::{Boot, DiskId};
 use crate::raft::codec::{Malformed, Reader};
-use crate::wire::hello::NodeId;
 
 const FILE: &str = "progress";
 const VERSION: u8 = 1;
@@ -128,18 +126,18 @@ impl Progress {
         out.put_u16_le(self.boots.len() as u16);
         for (boot, end) in &self.boots {
             out.put_u64_le(boot.0);
-            out.put_u64_le(end.to_u64());
+            out.put_u64_le(end.0);
         }
         out.put_u16_le(self.marks.len() as u16);
         for (node, mark) in &self.marks {
-            out.put_u64_le(*node);
+            out.put_u64_le(node.0);
             put_mark(&mut out, Some(mark));
         }
         if has_applied {
             self.applied.put(&mut out);
         }
         for group in &self.unknown_tails {
-            out.put_u16_le(*group as u16);
+            out.put_u16_le(group.0 as u16);
         }
         out.put_u32_le(crc32c::crc32c(&out));
         out
@@ -161,17 +159,18 @@ impl Progress {
         };
         for _ in 0..reader.u16(FILE)? {
             let (boot, end) = (Boot(reader.u64(FILE)?), reader.u64(FILE)?);
-            progress.boots.push((boot, Location::from_u64(end)));
+            progress.boots.push((boot, Location(end)));
         }
         for _ in 0..reader.u16(FILE)? {
-            let (node, mark) = (reader.u64(FILE)?, take_mark(reader)?);
+            let node = NodeId(reader.u64(FILE)?);
+            let mark = take_mark(reader)?;
             progress.marks.extend(mark.map(|mark| (node, mark)));
         }
         if version == VERSION_APPLIED {
             progress.applied = AppliedMembers::take(reader)?;
         }
         while let Ok(group) = reader.u16(FILE) {
-            progress.unknown_tails.insert(group.into());
+            progress.unknown_tails.insert(GroupId(group.into()));
         }
         Ok(progress)
     }

@@ -16,13 +16,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, Location, MemberId, NodeId};
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
 use leveret_storage::offline::{self, Covered, Records, Survey};
 use leveret_storage::{
-    AppendError, DamagedRange, Journal, JournalConfig, JournalError, Location, RecordHeader,
-    RecordKind,
+    AppendError, DamagedRange, Journal, JournalConfig, JournalError, RecordHeader, RecordKind,
 };
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 
@@ -37,11 +36,8 @@ use crate::ids::DiskId;
 use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{decode_body, encode_body};
-use crate::raft::types::{Body, LogId, Membership, Vote, log_id, member_id};
-use crate::wire::hello::NodeId;
-use crate::{
-    GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_durable, is_placed, is_raft, power,
-};
+use crate::raft::types::{Body, LogId, Membership, Term, Vote, log_id, member_id};
+use crate::{LogStoreConfig, METADATA_GROUP, OpenError, is_durable, is_placed, is_raft, power};
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
@@ -159,13 +155,13 @@ fn last_membership(log: &PiecedLog, records: &mut Records) -> Option<Membership>
 
 /// The logs during the replay of a damaged journal.
 struct Replay {
-    node: u64,
+    node: NodeId,
     logs: BTreeMap<GroupId, PiecedLog>,
     has_unknown_loss: bool,
 }
 
 impl Replay {
-    fn without_checkpoint(node: u64) -> PiecedLog {
+    fn without_checkpoint(node: NodeId) -> PiecedLog {
         let head = Head {
             member: member_id(node, 0),
             ..Head::default()
@@ -182,7 +178,9 @@ impl Replay {
     ) -> Result<Covered, CheckpointError> {
         let mut locations = Vec::new();
         for name in checkpoint::list(disk, dir)? {
-            let group = name.strip_prefix("group-").and_then(|n| n.parse().ok());
+            let group = name
+                .strip_prefix("group-")
+                .and_then(|n| n.parse().map(GroupId).ok());
             let Some(group) = group.filter(|group| is_raft(*group)) else {
                 continue;
             };
@@ -511,7 +509,7 @@ impl Salvage {
             location,
             group,
             index: id.index,
-            term: id.leader_id.term,
+            term: id.leader_id.term.0,
         };
         // The node then finds that the replica is missing, and records the loss.
         for group in self.deleted.lock().iter() {
@@ -519,8 +517,8 @@ impl Salvage {
         }
         for (group, log) in logs.iter() {
             // Damage can hide the vote of a term whose entries are intact. No member has the id 0.
-            let term = log.last().map_or(0, |id| id.leader_id.term);
-            let is_behind = log.head.vote.map_or(0, |vote| vote.leader_id.term) < term;
+            let term = log.last().map_or(Term(0), |id| id.leader_id.term);
+            let is_behind = log.head.vote.map_or(Term(0), |vote| vote.leader_id.term) < term;
             let head = Head {
                 purged: log.head.applied,
                 vote: is_behind
@@ -528,12 +526,12 @@ impl Salvage {
                     .or(log.head.vote),
                 ..log.head.clone()
             };
-            let covers = covers(*group, from, head.applied.unwrap_or(log_id(0, 0)));
+            let covers = covers(*group, from, head.applied.unwrap_or(log_id(Term(0), 0)));
             let (name, data) = (format!("group-{group}"), head.encode(&log.state));
             checkpoint::write(disk, &checkpoints, &name, &covers, &data)?;
         }
         // Without this marker, replay starts at the beginning of the journal.
-        let marker = covers(0, Location::ZERO, log_id(0, 0));
+        let marker = covers(GroupId(0), Location::ZERO, log_id(Term(0), 0));
         checkpoint::write(disk, &checkpoints, "round", &marker, &[])?;
         drop(logs);
         for log in self.logs.write().values_mut() {
@@ -559,7 +557,15 @@ impl Salvage {
             for id in log.chain().map_err(unreadable)? {
                 let payload = read_payload(log, &mut records, id).ok_or_else(|| unreadable(id))?;
                 let term = id.leader_id.term;
-                journal.append(RecordKind::Entry, 0, *group, id.index, term, payload, false)?;
+                journal.append(
+                    RecordKind::Entry,
+                    0,
+                    *group,
+                    id.index,
+                    term.0,
+                    payload,
+                    false,
+                )?;
                 if journal.pending_bytes() > UNWRITTEN_BYTES_MAX {
                     journal.wait_durable(journal.end())?;
                 }

@@ -7,11 +7,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use leveret_bytes::GroupId;
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::disk::{Disk, small};
 
 use super::{NEWEST, V1, Version};
-use crate::GroupId;
 
 /// The group number in the file's name.
 pub(crate) const MARKER_GROUP: GroupId = GroupId::MAX;

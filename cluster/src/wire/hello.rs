@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hmac::{Hmac, KeyInit, Mac};
+use leveret_bytes::NodeId;
 use leveret_tls::Watched;
 use sha2::Sha256;
 
@@ -54,9 +55,6 @@ const COOKIE_BYTES_MAX: usize = 4096;
 /// A cluster's uuid; zero before bootstrap.
 pub type ClusterId = [u8; 16];
 
-/// A node's id in its cluster, from 1; zero until assigned.
-pub type NodeId = u64;
-
 /// The purpose of a connection. On the wire: never renumber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
@@ -84,7 +82,7 @@ impl Purpose {
             Purpose::Session => "session_reader",
             _ => "other_reader",
         };
-        SerialPart { kind, id: peer }
+        SerialPart { kind, id: peer.0 }
     }
 
     /// The task that writes a connection of this purpose to a peer.
@@ -94,7 +92,7 @@ impl Purpose {
             Purpose::Session => "session_writer",
             _ => "other_writer",
         };
-        SerialPart { kind, id: peer }
+        SerialPart { kind, id: peer.0 }
     }
 
     fn from_u8(byte: u8) -> Option<Purpose> {
@@ -192,7 +190,8 @@ impl Hello {
             return Err(Malformed("hello"));
         }
         let cluster = reader.take("hello")?;
-        let (node, disk_id) = (reader.u64("hello")?, reader.u64("hello")?);
+        let node = NodeId(reader.u64("hello")?);
+        let disk_id = reader.u64("hello")?;
         let boot = reader.u64("hello")?;
         let nonce = reader.take("hello")?;
         let name = std::str::from_utf8(reader.rest()).map_err(|_| Malformed("hello: name"))?;
@@ -349,7 +348,7 @@ mod tests {
         Hello {
             purpose: Purpose::Session,
             cluster: [7; 16],
-            node: 3,
+            node: NodeId(3),
             disk_id: 0x0102,
             boot: 9,
             name: NodeName::parse("rabbit@h").expect("a name"),

@@ -23,7 +23,7 @@ use super::yielding::ByteSlice;
 /// The size limit of one write batch.
 pub(crate) const BATCH_BYTES: usize = 128 << 10;
 /// A frame with this group follows all earlier frames of its lane. No Raft group has this id.
-pub const BARRIER_GROUP: u16 = crate::GROUPS_END as u16;
+pub const BARRIER_GROUP: u16 = crate::GROUPS_END.0 as u16;
 /// Slices of one vectored write (Linux takes 1024).
 const SLICES_MAX: usize = 256;
 /// How long a deferred frame waits for another frame to share its write.

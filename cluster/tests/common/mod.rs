@@ -10,12 +10,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
 use leveret_cluster::raft::state_machine::{Committed, ReplicatedState};
-use leveret_cluster::{GroupId, LogStore, LogStoreConfig, Mode, Recovered, Replica};
+use leveret_cluster::{LogStore, LogStoreConfig, Mode, Recovered, Replica};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
-use leveret_storage::{Location, Record, ReplayError};
+use leveret_storage::{Record, ReplayError};
 use parking_lot::Mutex;
 
 /// The state that a [`Remember`] has applied.
@@ -90,7 +91,7 @@ impl ReplicatedState for Remember {
                 assert!(index > *last, "entry {index} after {last}");
             }
             // Without the kind byte.
-            applied.entries.push((index, term, entry.data.slice(1..)));
+            applied.entries.push((index, term.0, entry.data.slice(1..)));
             applied.places.push((entry.location, entry.follows));
         }
     }

@@ -6,8 +6,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use futures_util::stream::{Stream, StreamExt};
-use leveret_bytes::MemberId;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, MemberId};
 use leveret_cluster::raft::group::{BoxFuture, Inbound};
 use leveret_cluster::raft::snapshot::SnapshotHandle;
 use leveret_cluster::raft::types::{CommittedLeaderId, Membership, Types, Vote};

@@ -25,7 +25,7 @@ async fn follower() -> Cluster {
     let mut cluster = Cluster::new(&[DURABLE], timing);
     cluster.start(1, SimDisk::new()).await;
     let last = send(&cluster, append(None, 0..2, None)).await;
-    assert_eq!(last, Some(log_id(1, 1)));
+    assert_eq!(last, Some(log_id(Term(1), 1)));
     cluster
 }
 
@@ -35,14 +35,14 @@ fn group(cluster: &Cluster) -> &Group {
 
 /// The vote of the leader: node 2, in term 1.
 fn leader() -> Vote {
-    Vote::new_committed(1, member_id(2, 0))
+    Vote::new_committed(Term(1), member_id(NodeId(2), 0))
 }
 
 fn append(prev: Option<u64>, indexes: std::ops::Range<u64>, commit: Option<LogId>) -> Request {
-    let entry = |index| Entry::new(log_id(1, index), Body::Blank);
+    let entry = |index| Entry::new(log_id(Term(1), index), Body::Blank);
     AppendEntriesRequest {
         vote: leader(),
-        prev_log_id: prev.map(|index| log_id(1, index)),
+        prev_log_id: prev.map(|index| log_id(Term(1), index)),
         entries: indexes.map(entry).collect(),
         leader_commit: commit,
     }
@@ -79,7 +79,7 @@ async fn stall_with_unflushed_entry(cluster: &Cluster) -> std::sync::mpsc::Sende
     tokio::spawn(replies.for_each(|_| async {}));
     requests.send(append(Some(1), 2..3, None)).unwrap();
     has_stalled.recv().await.expect("the writer stalls");
-    let last = Some(log_id(1, 3));
+    let last = Some(log_id(Term(1), 3));
     requests.send(append(Some(2), 3..4, last)).unwrap();
     while committed(cluster).await != last {
         tokio::task::yield_now().await;
@@ -91,22 +91,22 @@ async fn stall_with_unflushed_entry(cluster: &Cluster) -> std::sync::mpsc::Sende
 async fn broken_invariant_stops_the_group_before_its_log_changes() {
     let mut cluster = follower().await;
     // Imitates a bug: the log has a vote that openraft does not know of.
-    let stored = Vote::new(3, member_id(3, 0));
+    let stored = Vote::new(Term(3), member_id(NodeId(3), 0));
     let mut storage = LogStorage::<TokioRuntime>::new(group(&cluster).log().clone());
     storage.save_vote(&stored).await.expect("a later vote");
     drop(storage);
     let in_term = |term| Request {
-        vote: Vote::new_committed(term, member_id(2, 0)),
+        vote: Vote::new_committed(term, member_id(NodeId(2), 0)),
         ..append(Some(1), 2..3, None)
     };
 
-    let replies = group(&cluster).append(futures_util::stream::iter([in_term(2)]).boxed());
+    let replies = group(&cluster).append(futures_util::stream::iter([in_term(Term(2))]).boxed());
     let replies: Vec<_> = replies.collect().await;
     assert!(replies.iter().all(Result::is_err));
     let failure = group(&cluster).failure().expect("a message");
     let expected = format!(
         "broken invariant in group {DURABLE}: the vote {} replaces {stored}.",
-        in_term(2).vote
+        in_term(Term(2)).vote
     );
     assert!(failure.starts_with(&expected), "{failure}");
     let call = group(&cluster).raft().with_raft_state(|_| ());
@@ -117,8 +117,11 @@ async fn broken_invariant_stops_the_group_before_its_log_changes() {
     let found = group(&cluster)
         .log()
         .with_index(|it| (it.vote(), it.last()));
-    assert_eq!(found, (Some(stored), Some(log_id(1, 1))));
-    assert_eq!(send(&cluster, in_term(4)).await, Some(log_id(1, 2)));
+    assert_eq!(found, (Some(stored), Some(log_id(Term(1), 1))));
+    assert_eq!(
+        send(&cluster, in_term(Term(4))).await,
+        Some(log_id(Term(1), 2))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,7 +129,10 @@ async fn restarted_follower_keeps_the_lease_of_its_leader() {
     let mut cluster = follower().await;
     let disk = cluster.kill(1).await;
     cluster.start(1, disk).await;
-    let request = VoteRequest::new(Vote::new(2, member_id(3, 0)), Some(log_id(1, 1)));
+    let request = VoteRequest::new(
+        Vote::new(Term(2), member_id(NodeId(3), 0)),
+        Some(log_id(Term(1), 1)),
+    );
     let response = group(&cluster).vote(request).await.expect("a reply");
     assert!(!response.vote_granted);
 }
@@ -138,7 +144,7 @@ async fn heartbeat_is_answered_while_the_disk_stalls() {
     let reply = group(&cluster).heartbeat(append(Some(1), 0..0, None));
     let reply = tokio::time::timeout(WAIT_TIMEOUT, reply).await;
     let reply = reply.expect("a reply").expect("the group runs");
-    assert_eq!(reply.expect("accepted"), Some(log_id(1, 1)));
+    assert_eq!(reply.expect("accepted"), Some(log_id(Term(1), 1)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -146,7 +152,7 @@ async fn skipped_snapshot_is_acknowledged_after_the_flush() {
     let cluster = follower().await;
     let stall = stall_with_unflushed_entry(&cluster).await;
     let meta = SnapshotMeta {
-        last_log_id: Some(log_id(1, 3)),
+        last_log_id: Some(log_id(Term(1), 3)),
         ..SnapshotMeta::default()
     };
     let mut reply = group(&cluster).install(leader(), meta, Box::new(Bytes::new()));
@@ -176,10 +182,10 @@ async fn until_applied(cluster: &Cluster, id: LogId) {
 async fn snapshot_that_ends_within_the_log_does_not_hold_back_later_entries() {
     let cluster = follower().await;
     send(&cluster, append(Some(1), 2..8, None)).await;
-    let reply = group(&cluster).install(leader(), snapshot_at(1, 4), Box::new(Bytes::new()));
+    let reply = group(&cluster).install(leader(), snapshot_at(Term(1), 4), Box::new(Bytes::new()));
     reply.await.expect("the group runs");
-    send(&cluster, append(Some(7), 0..0, Some(log_id(1, 7)))).await;
-    until_applied(&cluster, log_id(1, 7)).await;
+    send(&cluster, append(Some(7), 0..0, Some(log_id(Term(1), 7)))).await;
+    until_applied(&cluster, log_id(Term(1), 7)).await;
 }
 
 /// Appends of two leaders and a second snapshot queue up behind a slow installation.
@@ -196,12 +202,12 @@ async fn entries_that_a_queued_snapshot_covers_are_not_applied_ahead_of_it() {
     });
     barrier.wait();
     let install = |vote, meta| group(&cluster).install(vote, meta, Box::new(Bytes::new()));
-    let mut first = install(leader(), snapshot_at(1, 10));
-    while committed(&cluster).await != Some(log_id(1, 10)) {
+    let mut first = install(leader(), snapshot_at(Term(1), 10));
+    while committed(&cluster).await != Some(log_id(Term(1), 10)) {
         assert!((&mut first).now_or_never().is_none());
     }
     drop(first);
-    let vote = Vote::new_committed(2, member_id(3, 0));
+    let vote = Vote::new_committed(Term(2), member_id(NodeId(3), 0));
     let probe = |prev| Request {
         vote,
         ..append(Some(prev), 0..0, None)
@@ -211,25 +217,28 @@ async fn entries_that_a_queued_snapshot_covers_are_not_applied_ahead_of_it() {
         assert!(queued.now_or_never().is_none());
         committed(&cluster).await;
     }
-    let mut second = install(vote, snapshot_at(2, 20));
+    let mut second = install(vote, snapshot_at(Term(2), 20));
     for _ in 0..20 {
         assert!((&mut second).now_or_never().is_none());
         committed(&cluster).await;
     }
     barrier.wait();
     assert_eq!(second.await.expect("the group runs").vote, vote);
-    until_applied(&cluster, log_id(2, 20)).await;
+    until_applied(&cluster, log_id(Term(2), 20)).await;
 }
 
 /// The leader of term 1 chose this candidate, but node 3 has won term 2 since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_transfer_vote_does_not_depose_a_later_leader() {
     let cluster = follower().await;
-    let vote = Vote::new_committed(2, member_id(3, 0));
+    let vote = Vote::new_committed(Term(2), member_id(NodeId(3), 0));
     let mut heartbeat = append(Some(1), 0..0, None);
     heartbeat.vote = vote;
     send(&cluster, heartbeat).await;
-    let mut request = VoteRequest::new(Vote::new(2, member_id(4, 0)), Some(log_id(1, 1)));
+    let mut request = VoteRequest::new(
+        Vote::new(Term(2), member_id(NodeId(4), 0)),
+        Some(log_id(Term(1), 1)),
+    );
     request.leadership_transfer_from = Some(leader());
     let response = group(&cluster).vote(request).await.expect("a reply");
     assert_eq!((response.vote_granted, response.vote), (false, vote));
@@ -238,9 +247,12 @@ async fn late_transfer_vote_does_not_depose_a_later_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transfer_vote_from_the_network_overrides_the_lease() {
     let cluster = follower().await;
-    let mut request = VoteRequest::new(Vote::new(2, member_id(4, 0)), Some(log_id(1, 1)));
+    let mut request = VoteRequest::new(
+        Vote::new(Term(2), member_id(NodeId(4), 0)),
+        Some(log_id(Term(1), 1)),
+    );
     request.leadership_transfer_from = Some(leader());
-    let bytes = rpc::encode_vote::<TokioRuntime>(member_id(1, 0), &request);
+    let bytes = rpc::encode_vote::<TokioRuntime>(member_id(NodeId(1), 0), &request);
     let (_, request) = rpc::decode_vote(&bytes).expect("a request");
     let response = group(&cluster).vote(request).await.expect("a reply");
     assert!(response.vote_granted);
@@ -251,7 +263,8 @@ async fn restarted_follower_accepts_a_transfer_before_its_first_heartbeat() {
     let mut cluster = follower().await;
     let disk = cluster.kill(1).await;
     cluster.start(1, disk).await;
-    let request = TransferLeaderRequest::new(leader(), member_id(1, 0), Some(log_id(1, 1)));
+    let request =
+        TransferLeaderRequest::new(leader(), member_id(NodeId(1), 0), Some(log_id(Term(1), 1)));
     let mut reply = Inbound::transfer_leader(&**group(&cluster), request);
     let reply = until("a reply", || (&mut reply).now_or_never()).await;
     reply.expect("the group runs").expect("accepted");
@@ -263,11 +276,13 @@ async fn group_commits_again_after_a_transfer_to_an_unreachable_member() {
     let cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     cluster.propose(0, "a").await;
     let (old, term) = cluster.led(0).await;
-    let [target, other] = [0, 1].map(|step| (node_of(old.member()) + step) % 3 + 1);
+    let [target, other] = [0, 1].map(|step| (node_of(old.member()).0 + step) % 3 + 1);
     let other = &cluster.node(other).groups[0].0;
     other.raft().runtime_config().elect(false);
-    cluster.router.cut(member_id(target, 0), true);
-    old.transfer_leader(member_id(target, 0)).await.unwrap();
+    cluster.router.cut(member_id(NodeId(target), 0), true);
+    old.transfer_leader(member_id(NodeId(target), 0))
+        .await
+        .unwrap();
     let has_lease = old.quorum_age().is_some();
     assert!(!has_lease || cluster.leader(0).is_some_and(|l| l.1 > term));
     until("a later term", || cluster.leader(0).filter(|l| l.1 > term)).await;

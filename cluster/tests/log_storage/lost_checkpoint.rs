@@ -1,11 +1,12 @@
 //! Opens a store in which an idle group has lost its checkpoint.
 
 use leveret_bytes::DataFeature;
+use leveret_cluster::raft::types::Term;
 use leveret_storage::checkpoint;
 
 use super::*;
 
-const IDLE: GroupId = 256;
+const IDLE: GroupId = GroupId(256);
 
 /// Runs `act` on a new log, and returns whether the next start finds damage.
 fn is_damaged_after(act: impl AsyncFnOnce(&LogStore, &mut Storage)) -> bool {
@@ -28,7 +29,7 @@ fn is_damaged_after(act: impl AsyncFnOnce(&LogStore, &mut Storage)) -> bool {
 fn checkpoint_all(store: &LogStore, index: u64) {
     let end = store.journal().end();
     store.journal().wait_durable(end).unwrap();
-    let applied = Some(log_id(1, index));
+    let applied = Some(log_id(Term(1), index));
     let head = Head {
         applied,
         purged: applied,
@@ -50,7 +51,9 @@ fn lose_checkpoint(store: &LogStore) {
 fn vote_without_the_start_of_its_log_is_damage() {
     assert!(is_damaged_after(async |store, log| {
         checkpoint_all(store, 6);
-        log.save_vote(&Vote::new(2, MemberId(1))).await.unwrap();
+        log.save_vote(&Vote::new(Term(2), MemberId(1)))
+            .await
+            .unwrap();
         lose_checkpoint(store);
     }));
 }
@@ -60,7 +63,7 @@ fn purge_needs_a_checkpoint_that_covers_it() {
     for (index, is_lost, expected) in [(6, false, false), (6, true, true), (5, false, true)] {
         let is_damaged = is_damaged_after(async |store, log| {
             checkpoint_all(store, index);
-            log.purge(log_id(1, 6)).await.unwrap();
+            log.purge(log_id(Term(1), 6)).await.unwrap();
             if is_lost {
                 lose_checkpoint(store);
             }

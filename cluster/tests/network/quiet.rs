@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{Handler, Inbound};
 use leveret_cluster::raft::group::{Inbound as _, LeaseOffer};
 use leveret_cluster::ticks::next_beat;
@@ -113,7 +114,7 @@ impl Idle {
 
     fn candidacy(&self) -> VoteRequest<TokioTypes> {
         VoteRequest::new(
-            Vote::new(self.term + 1, member_id(4, 0)),
+            Vote::new(Term(self.term.0 + 1), member_id(NodeId(4), 0)),
             Some(self.offer().last),
         )
     }
@@ -131,7 +132,7 @@ impl Idle {
     }
 
     async fn disconnect(&self, member: &Group) {
-        let peers = self.cluster.nodes[node_of(member.member()) as usize - 1]
+        let peers = self.cluster.nodes[node_of(member.member()).0 as usize - 1]
             .peers
             .clone();
         tokio::spawn(async move { peers.stop().await });
@@ -194,7 +195,7 @@ async fn follower_refuses_an_offer_for_another_log_or_during_a_vote() {
 async fn membership_change_wakes_a_quiet_leader() {
     let mut idle = Idle::start().await;
     idle.clock.resume();
-    soon(idle.leader.add_learner(member_id(4, 0)))
+    soon(idle.leader.add_learner(member_id(NodeId(4), 0)))
         .await
         .unwrap();
 }
@@ -215,7 +216,7 @@ async fn leader_with_a_valid_lease_is_confirmed_only_by_a_majority() {
     };
     assert!(confirm(idle.term).await);
     assert!(idle.members().all(|member| member.is_quiet()));
-    assert!(!confirm(idle.term - 1).await);
+    assert!(!confirm(Term(idle.term.0 - 1)).await);
     idle.disconnect(&idle.leader).await;
     assert!(idle.leader.quorum_age().unwrap() < LEADER_LEASE);
     assert!(!confirm(idle.term).await);

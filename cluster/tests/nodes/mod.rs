@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use leveret_bytes::NodeId;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{
     Handler, Handlers, Inbound, Me, Peer, PeerState, Peers, PeersConfig, Timing,
@@ -30,33 +31,33 @@ pub fn boot() -> u64 {
     u64::from(std::process::id()) << 32 | BOOTS.fetch_add(1, Ordering::Relaxed)
 }
 
-pub fn name(node: u64) -> NodeName {
+pub fn name(node: NodeId) -> NodeName {
     NodeName::parse(&format!("n{node}@127.0.0.1")).expect("a name")
 }
 
-pub fn me(node: u64) -> Me {
+pub fn me(node: NodeId) -> Me {
     Me {
         cluster: CLUSTER,
         node,
-        disk_id: 1000 + node,
+        disk_id: 1000 + node.0,
         boot: boot(),
         name: name(node),
     }
 }
 
-pub fn config(node: u64) -> PeersConfig {
+pub fn config(node: NodeId) -> PeersConfig {
     PeersConfig::new(me(node), Cookie::new("a secret"))
 }
 
-pub fn peer(node: u64, port: u16) -> Peer {
+pub fn peer(node: NodeId, port: u16) -> Peer {
     Peer {
         node,
-        disk_id: Some(1000 + node),
+        disk_id: Some(1000 + node.0),
         address: address(node, port),
     }
 }
 
-pub fn address(node: u64, port: u16) -> NodeAddress {
+pub fn address(node: NodeId, port: u16) -> NodeAddress {
     NodeAddress {
         name: name(node),
         host: "127.0.0.1".into(),
@@ -87,7 +88,7 @@ pub async fn node(config: PeersConfig, handlers: Handlers) -> (Peers, u16) {
 pub async fn connected(first: PeersConfig, second: Handlers) -> [Peers; 2] {
     let nodes = [
         node(first, Handlers::default()).await,
-        node(config(2), second).await,
+        node(config(NodeId(2)), second).await,
     ];
     introduce(&nodes);
     let nodes = nodes.map(|(peers, _)| peers);
@@ -100,7 +101,7 @@ pub async fn connected(first: PeersConfig, second: Handlers) -> [Peers; 2] {
 pub fn introduce(nodes: &[(Peers, u16)]) {
     let all: Vec<Peer> = (1..)
         .zip(nodes)
-        .map(|(n, (_, port))| peer(n, *port))
+        .map(|(n, (_, port))| peer(NodeId(n), *port))
         .collect();
     for (peers, _) in nodes {
         peers.set_peers(all.clone());

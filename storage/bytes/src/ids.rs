@@ -11,6 +11,9 @@ macro_rules! ids {
         pub struct $name(pub $number);
 
         impl $name {
+            /// The highest id.
+            pub const MAX: $name = $name(<$number>::MAX);
+
             /// The binary form.
             #[inline]
             pub const fn to_le_bytes(self) -> [u8; size_of::<$number>()] {
@@ -33,8 +36,27 @@ macro_rules! ids {
 }
 
 ids! {
+    /// A queue's id: the index of the command that created it. It is never reused, even for a queue
+    /// of the same name.
+    QueueId(u64);
+    /// A node's number in its cluster, from 1. It is never reused.
+    NodeId(u64);
+    /// A group's number. 0 is the metadata group.
+    GroupId(u32);
     /// A member of a Raft group: `admission << 55 | generation << 32 | node id << 16 | log epoch`.
     MemberId(u64);
+}
+
+impl GroupId {
+    /// The groups from `self` up to, and without, `end`.
+    pub fn up_to(self, end: GroupId) -> impl DoubleEndedIterator<Item = GroupId> + Clone {
+        (self.0..end.0).map(GroupId)
+    }
+
+    /// The group that is `count` places after this one.
+    pub const fn plus(self, count: u32) -> GroupId {
+        GroupId(self.0 + count)
+    }
 }
 
 /// openraft's test suite numbers its members.

@@ -9,10 +9,12 @@
 
 mod features;
 mod ids;
+mod location;
 mod text;
 
 pub use features::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
-pub use ids::MemberId;
+pub use ids::{GroupId, MemberId, NodeId, QueueId};
+pub use location::Location;
 pub use text::{NotText, decode_text};
 
 /// The offset of a field that is truncated or has an impossible value.

@@ -1,11 +1,11 @@
 //! Batch appends, and the level of persistence that their caller waits for.
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 
 use super::Journal;
 use super::tail::Pending;
 use crate::error::AppendError;
-use crate::location::Location;
 use crate::record::{self, PAYLOAD_BYTES_MAX, RecordKind};
 
 /// The persistence that the caller of an append waits for. The writer provides it without delay.
@@ -35,7 +35,7 @@ pub struct NewRecord {
     /// Caller-defined flags. They must not include `record::FLAGS_RESERVED`.
     pub flags: u8,
     /// The group that owns the record.
-    pub group: u32,
+    pub group: GroupId,
     /// The group's log index, or another value that the kind defines.
     pub index: u64,
     /// The group's term.

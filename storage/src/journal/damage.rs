@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 use parking_lot::Mutex;
 
 use super::Journal;
@@ -10,12 +11,12 @@ use super::reader::SegmentReader;
 use super::segment::segment_path;
 use crate::disk::{Advice, Disk};
 use crate::record::{FLAG_CONTINUES, HEADER_BYTES};
-use crate::{AppendError, Damage, Location, Record, RecordKind};
+use crate::{AppendError, Damage, Record, RecordKind};
 
 /// The kind of a filler record, which only takes up space. Replay ignores it.
 pub(crate) const FILLER_KIND: RecordKind = RecordKind::Checkpoint;
 /// The group of a filler record. No group has this id.
-pub(crate) const FILLER_GROUP: u32 = u32::MAX;
+pub(crate) const FILLER_GROUP: GroupId = GroupId::MAX;
 /// The index of a filler that is a placeholder for messages without a good copy.
 const PLACEHOLDER_INDEX: u64 = 1;
 /// Limit on the payload of one filler record.
@@ -31,7 +32,7 @@ pub struct DamagedRange {
     /// The offset of the next intact record, or [`DamagedRange::TO_END`].
     pub end: u32,
     /// The group of the record, if the range is one record with an intact header.
-    pub group: Option<u32>,
+    pub group: Option<GroupId>,
     /// The disk returned an error. Unlike wrong bytes, that may be temporary.
     pub is_io_error: bool,
     /// The file, the offset and the reason.

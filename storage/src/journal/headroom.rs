@@ -36,7 +36,8 @@ impl Journal {
 
 #[cfg(test)]
 mod tests {
-    use crate::Location;
+    use leveret_bytes::Location;
+
     use crate::disk::sim::SimDisk;
     use crate::journal::shrink::tests::{MIB, append, open};
 

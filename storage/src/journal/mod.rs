@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 use leveret_host::sync::{Condvar, WaitMutex};
 use leveret_host::thread::{self, JoinHandle, Thread};
 use parking_lot::{Mutex, RwLock};
 
 use crate::disk::{Advice, DirLock, Disk, Space};
 use crate::error::{AppendError, Failure, JournalError, ReadError, ReplayError};
-use crate::location::Location;
 use crate::record::{self, PAYLOAD_BYTES_MAX, Record, RecordHeader, RecordKind};
 use append::Wait;
 use background_sync::BackgroundSync;
@@ -103,11 +103,11 @@ pub(crate) struct Shared {
 
 impl Shared {
     fn written(&self) -> Location {
-        Location::from_u64(self.written.load(Ordering::Acquire))
+        Location(self.written.load(Ordering::Acquire))
     }
 
     fn durable(&self) -> Location {
-        Location::from_u64(self.durable.load(Ordering::Acquire))
+        Location(self.durable.load(Ordering::Acquire))
     }
 
     fn segment(&self, id: u32) -> Option<Arc<Segment>> {
@@ -201,8 +201,8 @@ impl Journal {
             callers_checksum: AtomicBool::new(false),
             tail: Mutex::new(Tail::new(end, capacity, &config)),
             room: Condvar::default(),
-            written: AtomicU64::new(end.to_u64()),
-            durable: AtomicU64::new(end.to_u64()),
+            written: AtomicU64::new(end.0),
+            durable: AtomicU64::new(end.0),
             segments: RwLock::new(recovered.segments),
             supply: recovered.supply,
             background_sync: BackgroundSync::default(),
@@ -290,7 +290,7 @@ impl Journal {
         &self,
         kind: RecordKind,
         flags: u8,
-        group: u32,
+        group: GroupId,
         index: u64,
         term: u64,
         payload: Bytes,
@@ -337,7 +337,7 @@ impl Journal {
     /// As for [`Journal::append`]. None of the records is then in the journal.
     pub fn append_unit(
         &self,
-        records: Vec<(u32, u64, Bytes)>,
+        records: Vec<(GroupId, u64, Bytes)>,
         sync: bool,
     ) -> Result<Vec<Location>, AppendError> {
         let shared = &*self.shared;

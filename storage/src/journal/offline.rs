@@ -5,6 +5,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_bytes::Location;
+
 use super::damage::{FILLER_BYTES_MAX, FILLER_GROUP, FILLER_KIND};
 use super::reader::{SegmentReader, Unread};
 use super::segment::{
@@ -13,7 +15,7 @@ use super::segment::{
 };
 use crate::disk::{Disk, DiskFile};
 use crate::record::{self, FLAG_CONTINUES, HEADER_BYTES, RawHeader};
-use crate::{DamagedRange, JournalError, Location, ReadError, Record, RecordKind, Verify};
+use crate::{DamagedRange, JournalError, ReadError, Record, RecordKind, Verify};
 
 mod resume;
 

@@ -7,15 +7,16 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::Location;
 use rustix::io::Errno;
 
 use super::buffers::ReadBuffer;
 use super::segment::Segment;
 use super::walk::Verify;
+use crate::DamagedRange;
 use crate::disk::{Disk, DiskFile};
 use crate::error::ReadError;
 use crate::record::{self, ALIGN_BYTES, HEADER_BYTES, Parsed, RecordHeader};
-use crate::{DamagedRange, Location};
 
 /// The size of the first read. Each further read is twice as large.
 const CHUNK_BYTES_MIN: usize = 4 << 10;

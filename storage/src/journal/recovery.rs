@@ -22,6 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::Location;
 
 use super::Replay;
 use super::config::JournalConfig;
@@ -34,7 +35,6 @@ use super::supply::{Ready, Supply};
 use super::watermark::{read_watermark, sync_watermark};
 use crate::disk::{DirLock, Disk, DiskFile};
 use crate::error::JournalError;
-use crate::location::Location;
 use crate::record::{FLAG_CONTINUES, FLAG_MORE, Fault, Parsed, Record};
 use crate::reserve;
 

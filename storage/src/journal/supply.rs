@@ -27,13 +27,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leveret_bytes::Location;
 use leveret_host::sync::Condvar;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use super::segment::{Identity, encode_header, segment_path, spare_path};
 use crate::disk::{Disk, DiskFile};
-use crate::location::Location;
 use crate::reserve;
 
 /// The zeros that are written and synced in one step. A step can delay a sync of records by one

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 
 use super::append::Wait;
 use super::config::JournalConfig;
 use super::segment::SEGMENT_HEADER_BYTES;
 use crate::error::{AppendError, Failure};
-use crate::location::Location;
 use crate::record::{HEADER_BYTES, PAYLOAD_BYTES_MAX, RecordKind, stored_bytes};
 
 /// The pending bytes that trigger a write even if no caller waits. Capped at half the tail's limit.
@@ -41,7 +41,7 @@ pub(crate) struct Pending {
     pub location: Location,
     pub index: u64,
     pub term: u64,
-    pub group: u32,
+    pub group: GroupId,
     pub kind: RecordKind,
     pub flags: u8,
 }
@@ -55,7 +55,7 @@ impl Pending {
             location,
             index: 0,
             term: 0,
-            group: 0,
+            group: GroupId(0),
             kind,
             flags: 0,
         }

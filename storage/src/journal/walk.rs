@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 
+use leveret_bytes::Location;
+
 use super::Journal;
 use super::reader::{Access, SegmentReader, Unread};
 use super::segment::SEGMENT_HEADER_BYTES;
 use super::tail::Pending;
 use crate::DamagedRange;
 use crate::error::ReadError;
-use crate::location::Location;
 use crate::record::{Record, RecordHeader, RecordKind};
 
 /// The most records that are copied from the tail under one lock.

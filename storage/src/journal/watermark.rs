@@ -13,11 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::Location;
 use leveret_host::Age;
 
 use super::Journal;
 use crate::disk::{Disk, DiskFile, small};
-use crate::{Location, reserve};
+use crate::reserve;
 
 const FILE: &str = "watermark";
 /// The file has two equal copies, each in its own sector.
@@ -31,7 +32,7 @@ fn checksum(uuid: &[u8; 16], location: &[u8; 8]) -> [u8; 4] {
 }
 
 fn encode(uuid: &[u8; 16], location: Location) -> [u8; FILE_BYTES] {
-    let (mut bytes, location) = ([0; FILE_BYTES], location.to_u64().to_le_bytes());
+    let (mut bytes, location) = ([0; FILE_BYTES], location.0.to_le_bytes());
     bytes[..8].copy_from_slice(&location);
     bytes[8..12].copy_from_slice(&checksum(uuid, &location));
     bytes.copy_within(..12, COPY_BYTES);
@@ -45,7 +46,7 @@ pub fn read_watermark(disk: &dyn Disk, dir: &Path, uuid: &[u8; 16]) -> Option<Lo
     let copies = bytes.chunks(COPY_BYTES).filter_map(|copy| {
         let (location, rest) = copy.split_first_chunk()?;
         let is_intact = rest.starts_with(&checksum(uuid, location));
-        is_intact.then(|| Location::from_u64(u64::from_le_bytes(*location)))
+        is_intact.then(|| Location(u64::from_le_bytes(*location)))
     });
     copies.max()
 }

@@ -24,6 +24,7 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use leveret_bytes::Location;
 use leveret_host::sync::WaitMutex;
 use leveret_host::{Age, invariant};
 
@@ -33,7 +34,6 @@ use super::watermark::Watermark;
 use super::{Progress, Shared, SyncPolicy};
 use crate::disk::DiskFile;
 use crate::error::Failure;
-use crate::location::Location;
 use crate::record::{ALIGN_BYTES, FLAG_MORE, HEADER_BYTES, RawHeader, RecordKind, payload_crc};
 
 /// Payloads up to this size are copied into the encode buffer. Larger ones are written without a
@@ -588,7 +588,7 @@ impl Shared {
     }
 
     fn advance_written(&self, written: Location) {
-        let before = Location::from_u64(self.written.swap(written.to_u64(), Release));
+        let before = Location(self.written.swap(written.0, Release));
         invariant!(
             before <= written,
             "the journal's written location falls from {before} to {written}"
@@ -601,7 +601,7 @@ impl Shared {
             "the journal is durable up to {durable}, but written only up to {written}"
         );
         self.advance_written(written);
-        let before = Location::from_u64(self.durable.swap(durable.to_u64(), Release));
+        let before = Location(self.durable.swap(durable.0, Release));
         invariant!(
             before <= durable,
             "the journal's durable location falls from {before} to {durable}"

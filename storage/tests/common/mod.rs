@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::disk::{Disk, HostDisk};
 use leveret_storage::record::{FLAG_CONTINUES, FLAG_MORE};
 use leveret_storage::{
-    AppendError, Journal, JournalConfig, JournalError, Location, Progress, Record, RecordKind,
-    RecoveryReport,
+    AppendError, Journal, JournalConfig, JournalError, Progress, Record, RecordKind, RecoveryReport,
 };
 use parking_lot::Mutex;
 
@@ -26,7 +26,7 @@ pub struct Kept {
     pub location: Location,
     pub kind: RecordKind,
     pub flags: u8,
-    pub group: u32,
+    pub group: GroupId,
     pub index: u64,
     pub term: u64,
     pub payload: Bytes,
@@ -132,7 +132,7 @@ pub fn append(journal: &Journal, number: u64, len: usize, sync: bool) -> Result<
             RecordKind::Entry
         },
         flags: (number << 2) as u8,
-        group: (number % 7) as u32,
+        group: GroupId((number % 7) as u32),
         index: number,
         term: number / 3,
         payload: payload(number, len),
@@ -160,7 +160,7 @@ pub fn append_unit(
             location: Location::ZERO,
             kind: RecordKind::Entry,
             flags: if at < last { FLAG_MORE } else { 0 } | if at > 0 { FLAG_CONTINUES } else { 0 },
-            group: at as u32,
+            group: GroupId(at as u32),
             index: number,
             term: 0,
             payload: payload(number, *len),

@@ -11,9 +11,10 @@ use std::time::Instant;
 
 use leveret_body_store::index;
 use leveret_body_store::index::IndexStore;
-use leveret_cluster::{GroupId, LogStore, LogStoreConfig};
+use leveret_bytes::{GroupId, Location, QueueId};
+use leveret_cluster::{LogStore, LogStoreConfig};
 use leveret_queue::checkpoint::{decode_with, encode_with};
-use leveret_queue::{Location, QueueId, QueueState, RunSet};
+use leveret_queue::{QueueState, RunSet};
 use leveret_storage::disk::HostDisk;
 use leveret_storage::{Record, ReplayError};
 
@@ -63,9 +64,11 @@ fn round(store: &LogStore, index: &IndexStore, groups: &[Queues]) -> Result<u64,
         // The copy stands for the snapshot that a group takes under its lock.
         let queues = queues.clone();
         let states = queues.iter().map(|(_, state)| state);
-        let state = index.encode(group, states, |locate| encode_with(&queues, locate));
-        store.write_checkpoint(group, store.journal().end(), 1, &state)?;
-        index.written(group, &state);
+        let state = index.encode(GroupId(group), states, |locate| {
+            encode_with(&queues, locate)
+        });
+        store.write_checkpoint(GroupId(group), store.journal().end(), 1, &state)?;
+        index.written(GroupId(group), &state);
     }
     Ok(proc("io", "wchar:") - before)
 }
@@ -77,7 +80,7 @@ fn fill(config: &LogStoreConfig, messages: u64, queues: u64) -> Result<(), Box<d
     for id in 0..queues {
         let mut state = QueueState::fresh();
         state.levels.push(RunSet::default());
-        groups[(id % GROUPS) as usize].push((id, state));
+        groups[(id % GROUPS) as usize].push((QueueId(id), state));
     }
     let mut written = 0;
     for number in 0..messages {

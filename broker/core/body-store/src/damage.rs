@@ -6,9 +6,10 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use leveret_cluster::{GroupId, METADATA_GROUP, STAGED};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::{METADATA_GROUP, STAGED};
 use leveret_queue::entry::{EntryReader, Op, batch};
-use leveret_queue::{QueueId, Run, Seq, StoreError};
+use leveret_queue::{Run, Seq, StoreError};
 use leveret_storage::{Journal, Record, RecordKind};
 use parking_lot::Mutex;
 

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_queue::dispatch::Rules;
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;

@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use leveret_cluster::{GroupId, MIRRORED_DURABLE, STAGED};
+use leveret_bytes::{GroupId, Location, QueueId};
+use leveret_cluster::{MIRRORED_DURABLE, STAGED};
 use leveret_queue::entry::{EntryReader, Op, batch};
-use leveret_queue::{LastChunk, Location, Message, QueueId, QueueState, Run, Seq};
+use leveret_queue::{LastChunk, Message, QueueState, Run, Seq};
 use leveret_storage::{Record, RecordKind};
 
 /// A message in one queue.
@@ -23,13 +24,13 @@ pub enum Source {
 impl Source {
     /// The location that runs have for a record, if the record may hold messages of the group.
     fn locate(self, record: &Record) -> Option<Location> {
-        let (at, owner) = (record.location.to_u64(), record.header.group);
+        let (at, owner) = (record.location.0, record.header.group);
         let Source::Journal(group) = self else {
             return Some(Location(at | Location::PAGED));
         };
         // A replicated group also has messages in the records of local groups, if the node was
         // standalone before.
-        let is_local = |group| (1..MIRRORED_DURABLE).contains(&group);
+        let is_local = |group| (GroupId(1)..MIRRORED_DURABLE).contains(&group);
         let may_own = owner == group || (is_local(owner) && !is_local(group));
         let kind = record.header.kind;
         let has_messages = matches!(kind, RecordKind::Entry | RecordKind::Relocated);

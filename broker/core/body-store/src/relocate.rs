@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_cluster::log::compactor::{Messages, Survey, walk};
 use leveret_cluster::log::reclaim::ReclaimError;
-use leveret_queue::{EntryBuilder, Location, Message, QueueId, QueueState, Seq};
+use leveret_queue::{EntryBuilder, Message, QueueState, Seq};
 use leveret_storage::{Journal, Record};
 use rustc_hash::FxHashSet;
 
@@ -82,7 +82,7 @@ struct Batcher<'a, W> {
 
 impl<W> Batcher<'_, W>
 where
-    W: FnMut(Bytes, Vec<Reference>) -> Result<leveret_storage::Location, ReclaimError>,
+    W: FnMut(Bytes, Vec<Reference>) -> Result<Location, ReclaimError>,
 {
     fn add(&mut self, references: &[Reference], message: &Message) -> Result<(), ReclaimError> {
         if !self.entry.continues_chunk(references, message) {
@@ -149,7 +149,7 @@ impl<'a, W> Relocator<'a, W> {
 
 impl<W> Messages for Relocator<'_, W>
 where
-    W: FnMut(Bytes, Vec<Reference>) -> Result<leveret_storage::Location, ReclaimError>,
+    W: FnMut(Bytes, Vec<Reference>) -> Result<Location, ReclaimError>,
 {
     fn measure(&mut self, record: &Record, survey: &mut Survey) {
         let segment = record.location.segment();
@@ -184,8 +184,7 @@ impl BodyStore {
         &'a self,
         group: GroupId,
         queues: Vec<(QueueId, QueueState)>,
-        write: impl FnMut(Bytes, Vec<(QueueId, Seq)>) -> Result<leveret_storage::Location, ReclaimError>
-        + 'a,
+        write: impl FnMut(Bytes, Vec<(QueueId, Seq)>) -> Result<Location, ReclaimError> + 'a,
     ) -> Box<dyn Messages + 'a> {
         let live = LiveMessages::new(Source::Journal(group), Cow::Owned(queues));
         Box::new(Relocator::new(self.journal(), live, write))
@@ -201,7 +200,7 @@ impl BodyStore {
         let write = move |entry: Bytes, references: Vec<Reference>| {
             let at = self.append_page(entry, references.len())?;
             for slice in references.chunks(RELOCATE_SLICE) {
-                moved(slice, Location(at.to_u64() | Location::PAGED));
+                moved(slice, Location(at.0 | Location::PAGED));
             }
             Ok::<_, ReclaimError>(at)
         };
@@ -226,7 +225,7 @@ pub fn relocate_segments(
         if written >= bytes_max {
             break;
         }
-        let start = leveret_storage::Location::new(segment, 0);
+        let start = Location::new(segment, 0);
         walk(journal, start, |record| {
             messages.copy(record).map(|()| true)
         })?;

@@ -3,7 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_queue::{QueueId, Retry};
+use leveret_bytes::QueueId;
+use leveret_queue::Retry;
 use parking_lot::RwLock;
 use rustc_hash::{FxHashMap, FxHashSet};
 

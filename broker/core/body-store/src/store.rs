@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use crossbeam_utils::atomic::AtomicCell;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::log::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_host::Age;
@@ -17,8 +18,8 @@ use leveret_queue::amendment::Amendment;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::memory::Area;
 use leveret_queue::{
-    DeadReason, EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq,
-    Store, StoreError, Stored, UnderWay,
+    DeadReason, EntryBuilder, Message, QueueClock, QueueState, Retry, Seq, Store, StoreError,
+    Stored, UnderWay,
 };
 use leveret_storage::{AppendError, Journal, RecordKind, SegmentInfo};
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ use crate::retries::Retries;
 use crate::tenants::Tenants;
 
 /// The group id of all records in the pager.
-const PAGER_GROUP: u32 = 1;
+const PAGER_GROUP: GroupId = GroupId(1);
 
 /// A callback that stops the node with the given reason. Called at most once.
 pub type Fatal = Box<dyn Fn(&str) + Send + Sync>;
@@ -371,7 +372,7 @@ impl BodyStore {
         &self,
         entry: Bytes,
         references: usize,
-    ) -> Result<leveret_storage::Location, AppendError> {
+    ) -> Result<Location, AppendError> {
         let bytes = entry.len() as u64;
         // Hold the lock until the messages are counted. Otherwise their segment could be sealed and
         // removed as empty.
@@ -399,7 +400,7 @@ impl BodyStore {
         entry.relocated(queues, message);
         let at = self.append_page(entry.finish(None).to_bytes(), queues.len());
         let at = at.map_err(|e| StoreError(e.to_string()))?;
-        Ok(Location(at.to_u64() | Location::PAGED))
+        Ok(Location(at.0 | Location::PAGED))
     }
 }
 
@@ -458,7 +459,7 @@ impl Store for BodyStore {
 
     fn try_read(
         &self,
-        group: u32,
+        group: GroupId,
         queue: QueueId,
         run: leveret_queue::Run,
         out: &mut Vec<Stored>,
@@ -476,7 +477,7 @@ impl Store for BodyStore {
             })
     }
 
-    fn read_ahead(&self, group: u32, queue: QueueId, runs: Vec<leveret_queue::Run>) {
+    fn read_ahead(&self, group: GroupId, queue: QueueId, runs: Vec<leveret_queue::Run>) {
         self.reader.read_ahead(group, queue, runs);
     }
 

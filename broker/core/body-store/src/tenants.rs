@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
-use leveret_queue::{Budgets, QueueId, Tenant};
+use leveret_bytes::QueueId;
+use leveret_queue::{Budgets, Tenant};
 use leveret_topology::{Name, Outcome, QueueInfo, Topology};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
@@ -32,8 +33,7 @@ impl Tables {
             .upgrade()
             .unwrap_or_else(|| Arc::new(Tenant::new(&self.count)));
         *known = Arc::downgrade(&tenant);
-        self.by_queue
-            .insert(queue.id.0, (tenant, queue.name.clone()));
+        self.by_queue.insert(queue.id, (tenant, queue.name.clone()));
     }
 }
 
@@ -89,7 +89,7 @@ impl Tenants {
             tables.add(queue);
         }
         for queue in &outcome.queues_deleted {
-            tables.by_queue.remove(&queue.id.0);
+            tables.by_queue.remove(&queue.id);
         }
         if let Some(vhost) = &outcome.vhost_deleted {
             tables.by_vhost.remove(vhost);

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_host::Age;
 use leveret_queue::{Replica, SessionId};
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ const HEADER: [u8; 8] = [1, 1, 0, 0, 0, 0, 0, 0];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckId {
     /// The id of the requesting node.
-    pub node: u64,
+    pub node: NodeId,
     /// The boot number of the requesting node.
     #[serde(rename = "incarnation")]
     pub boot: u64,
@@ -58,7 +59,7 @@ impl CheckId {
     /// Encodes the check as an entry of the metadata group.
     pub fn encode(self) -> Bytes {
         let mut out = HEADER.to_vec();
-        for word in [self.node, self.boot, self.number] {
+        for word in [self.node.0, self.boot, self.number] {
             out.extend_from_slice(&word.to_le_bytes());
         }
         Bytes::from(out)
@@ -73,7 +74,7 @@ impl CheckId {
             .iter()
             .map(|word| u64::from_le_bytes(*word));
         Some(CheckId {
-            node: words.next()?,
+            node: NodeId(words.next()?),
             boot: words.next()?,
             number: words.next()?,
         })
@@ -164,14 +165,14 @@ impl RecentDigests {
 
 #[cfg(test)]
 mod tests {
-    use leveret_queue::Location;
+    use leveret_bytes::{Location, QueueId};
     use leveret_queue::entry::BatchBuilder;
 
     use super::*;
 
     fn id(number: u64) -> CheckId {
         CheckId {
-            node: 2,
+            node: NodeId(2),
             boot: 77,
             number,
         }
@@ -213,11 +214,11 @@ mod tests {
             assert_eq!(applied.expect("a batch").parts.len(), 1);
             ReplicaDigest::queues(1, &replica).digest
         };
-        let one = of(&|batch| batch.create(5, 0), 64);
+        let one = of(&|batch| batch.create(QueueId(5), 0), 64);
         assert_eq!(one.len(), 64);
-        assert_eq!(one, of(&|batch| batch.create(5, 0), 4096));
-        assert_ne!(one, of(&|batch| batch.create(5, 1), 64));
-        assert_ne!(one, of(&|batch| batch.create(6, 0), 64));
+        assert_eq!(one, of(&|batch| batch.create(QueueId(5), 0), 4096));
+        assert_ne!(one, of(&|batch| batch.create(QueueId(5), 1), 64));
+        assert_ne!(one, of(&|batch| batch.create(QueueId(6), 0), 64));
         // A check does not change the digest.
         let none = ReplicaDigest::queues(1, &Replica::new()).digest;
         assert_eq!(none, of(&|batch| batch.check(id(1).session(), 1), 64));

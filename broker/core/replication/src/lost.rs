@@ -11,10 +11,10 @@ use std::path::Path;
 use bytes::Bytes;
 use leveret_body_store::damage::visit_payload;
 use leveret_body_store::index;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::entry::batch::{self, BatchBuilder, Part};
-use leveret_queue::{QueueId, Replica, Seq, SessionId};
+use leveret_queue::{Replica, Seq, SessionId};
 use leveret_storage::disk::Disk;
 
 use crate::leader::replica_bytes;
@@ -135,13 +135,17 @@ impl Gaps {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::{Location, NodeId};
     use leveret_queue::dedup::{Key, KeyCheck, Scope};
     use leveret_queue::entry::batch::parts;
-    use leveret_queue::{Effects, EntryBuilder, Location, Machine, NewMessage, NoStore, Settings};
+    use leveret_queue::{Effects, EntryBuilder, Machine, NewMessage, NoStore, Settings};
 
     use super::*;
 
-    const SESSION: SessionId = SessionId { node: 1, boot: 5 };
+    const SESSION: SessionId = SessionId {
+        node: NodeId(1),
+        boot: 5,
+    };
 
     fn empty_batch(number: u64) -> Bytes {
         let mut batch = BatchBuilder::default();
@@ -171,9 +175,9 @@ mod tests {
     #[test]
     fn session_continues_past_a_duplicate_whose_original_is_lost() {
         let mut replica = Replica::new();
-        replica.create(1, 0);
-        let queues = [(1, Settings::default())];
-        let mut leader = Machine::lead(256, &replica, queues, Location(0), 0);
+        replica.create(QueueId(1), 0);
+        let queues = [(QueueId(1), Settings::default())];
+        let mut leader = Machine::lead(GroupId(256), &replica, queues, Location(0), 0);
         let [_lost, duplicate, other, unlisted] =
             [(1, 7), (2, 7), (3, 8), (4, 7)].map(|(number, key)| {
                 let message = NewMessage {
@@ -193,8 +197,8 @@ mod tests {
                     ttl_ms: None,
                 };
                 let (mut entry, mut batch) = (EntryBuilder::default(), BatchBuilder::default());
-                entry.enqueue(&[1], &message, true);
-                entry.check_key(1, &check, true);
+                entry.enqueue(&[QueueId(1)], &message, true);
+                entry.check_key(QueueId(1), &check, true);
                 leader.admit(&mut entry, 0, &NoStore, &mut Effects::default());
                 batch.entry(SESSION, number, &entry.finish(None));
                 batch.finish(None)
@@ -208,25 +212,28 @@ mod tests {
         };
         let gaps = [filler, duplicate, other, unlisted].map(has_gap);
         assert_eq!(gaps, [false, false, false, true]);
-        assert_eq!(replica.queue(1).unwrap().messages(), 1);
+        assert_eq!(replica.queue(QueueId(1)).unwrap().messages(), 1);
     }
 
     #[test]
     fn gaps_are_the_numbers_that_a_lost_entry_may_have_held() {
         let mut gaps = Gaps {
-            next: BTreeMap::from([(1, (4, 0)), (2, (7, 0)), (3, (1, 0))]),
+            next: BTreeMap::from(
+                [(1, 4), (2, 7), (3, 1)].map(|(queue, seq)| (QueueId(queue), (seq, 0))),
+            ),
             ..Gaps::default()
         };
-        gaps.publish(1, 4);
+        gaps.publish(QueueId(1), 4);
         gaps.take(None);
         for (queue, seq) in [(1, 8), (1, 9), (3, 1), (4, 3), (4, 4)] {
-            gaps.publish(queue, seq);
+            gaps.publish(QueueId(queue), seq);
         }
         let (lost, gaps) = gaps.finish();
         let gaps = gaps
             .into_iter()
             .map(|(queue, seqs)| (queue, seqs[0].clone(), seqs.len()));
-        let expected = [(1, 5..8, 1), (2, 7..Seq::MAX, 1), (4, 1..5, 1)];
+        let expected = [(1, 5..8, 1), (2, 7..Seq::MAX, 1), (4, 1..5, 1)]
+            .map(|(queue, seqs, at)| (QueueId(queue), seqs, at));
         assert_eq!((lost, Vec::from_iter(gaps)), (1, expected.to_vec()));
     }
 }

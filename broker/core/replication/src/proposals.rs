@@ -19,7 +19,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_amqp_codec::ReplyCode;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, NodeId};
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_queue::SessionId;
 use leveret_topology::{Command, Outcome, Refusal};
 use parking_lot::Mutex;
@@ -72,7 +73,7 @@ struct Inner {
     /// The last number in each entry that was sent to `leader` and is not applied here.
     entries: VecDeque<u64>,
     /// The applied index of each other node that may serve publishes.
-    peers: BTreeMap<u64, u64>,
+    peers: BTreeMap<NodeId, u64>,
     /// Callbacks that wait for all of `peers` to reach an index.
     waiting: Vec<(u64, OnPropagated)>,
 }
@@ -252,12 +253,12 @@ impl Proposals {
 
     /// Accepts a leader of any term again, if the last one was an earlier process of `node`. That
     /// process or the new one may run on an older copy, whose terms are not the group's.
-    pub fn node_restarted(&self, node: u64) {
+    pub fn node_restarted(&self, node: NodeId) {
         let inner = &mut *self.inner.lock();
         if let (None, Some(last)) = (inner.leader, &mut inner.last_leader)
             && last.node == node
         {
-            last.term = 0;
+            last.term = LastingTerm(0);
         }
     }
 
@@ -268,7 +269,7 @@ impl Proposals {
         if inner.leader == leader {
             return;
         }
-        let last = inner.last_leader.map_or(0, |last| last.term);
+        let last = inner.last_leader.map_or(LastingTerm(0), |last| last.term);
         if leader.is_some_and(|next| next.term < last) {
             // Two announcements crossed. The older leader would never reply.
             return;
@@ -296,7 +297,7 @@ impl Proposals {
     }
 
     /// Clears the metadata leader if it is on `node`.
-    pub fn clear_leader_on(&self, node: u64) {
+    pub fn clear_leader_on(&self, node: NodeId) {
         let mut inner = self.inner.lock();
         inner.leader = inner.leader.filter(|leader| leader.node != node);
     }
@@ -355,7 +356,7 @@ impl Proposals {
     }
 
     /// Records another node's applied index.
-    pub fn peer_applied(&self, node: u64, index: u64) {
+    pub fn peer_applied(&self, node: NodeId, index: u64) {
         let mut inner = self.inner.lock();
         let known = inner.peers.entry(node).or_default();
         *known = index.max(*known);
@@ -363,26 +364,26 @@ impl Proposals {
     }
 
     /// The lowest applied index among the other nodes, ignoring those in `nodes`.
-    pub fn applied_without(&self, nodes: &BTreeSet<u64>) -> u64 {
+    pub fn applied_without(&self, nodes: &BTreeSet<NodeId>) -> u64 {
         let inner = self.inner.lock();
         let peers = inner.peers.iter().filter(|(node, _)| !nodes.contains(node));
         peers.map(|(_, index)| *index).min().unwrap_or(u64::MAX)
     }
 
     /// Whether replies wait for `node` to apply their commands.
-    pub fn waits_for(&self, node: u64) -> bool {
+    pub fn waits_for(&self, node: NodeId) -> bool {
         self.inner.lock().peers.contains_key(&node)
     }
 
     /// Stops waiting for a node that has stopped serving clients.
-    pub fn remove_peer(&self, node: u64) {
+    pub fn remove_peer(&self, node: NodeId) {
         let mut inner = self.inner.lock();
         inner.peers.remove(&node);
         Self::complete_ready(inner);
     }
 
     /// Stops waiting for every node for which the predicate returns `false`.
-    pub fn retain_peers(&self, keep: impl Fn(u64) -> bool) {
+    pub fn retain_peers(&self, keep: impl Fn(NodeId) -> bool) {
         let mut inner = self.inner.lock();
         let before = inner.peers.len();
         inner.peers.retain(|node, _| keep(*node));
@@ -457,7 +458,7 @@ impl Applied {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.sessions.len() as u32).to_le_bytes());
         for (session, number) in &self.sessions {
-            for word in [session.node, session.boot, *number] {
+            for word in [session.node.0, session.boot, *number] {
                 out.extend_from_slice(&word.to_le_bytes());
             }
         }
@@ -469,7 +470,13 @@ impl Applied {
         let mut sessions = BTreeMap::new();
         for _ in 0..input.u32().ok()? {
             let (node, boot) = (input.u64().ok()?, input.u64().ok()?);
-            sessions.insert(SessionId { node, boot }, input.u64().ok()?);
+            sessions.insert(
+                SessionId {
+                    node: NodeId(node),
+                    boot,
+                },
+                input.u64().ok()?,
+            );
         }
         Some((Applied { sessions }, input.rest()))
     }
@@ -480,11 +487,15 @@ mod batch_tests;
 
 #[cfg(test)]
 mod tests {
+    use leveret_cluster::raft::types::LastingTerm;
     use leveret_topology::{CloseConnection, Command, OwnerId};
 
     use super::*;
 
-    const SESSION: SessionId = SessionId { node: 1, boot: 5 };
+    const SESSION: SessionId = SessionId {
+        node: NodeId(1),
+        boot: 5,
+    };
 
     #[derive(Default)]
     struct Carried(Mutex<Vec<(Leader, u64)>>);
@@ -502,7 +513,7 @@ mod tests {
         })
     }
 
-    fn leader(node: u64, term: u64) -> Leader {
+    fn leader(node: NodeId, term: LastingTerm) -> Leader {
         Leader { node, term, era: 0 }
     }
 
@@ -544,14 +555,14 @@ mod tests {
     fn unapplied_commands_are_resent_in_order() {
         let completed = Completed::default();
         let (proposals, carried) = proposals(&completed, 3);
-        proposals.set_leader(Some(leader(2, 4)));
+        proposals.set_leader(Some(leader(NodeId(2), LastingTerm(4))));
         proposals.applied(10, SESSION, 1, Ok(Outcome::default()));
         proposals.set_leader(None);
-        proposals.set_leader(Some(leader(3, 5)));
+        proposals.set_leader(Some(leader(NodeId(3), LastingTerm(5))));
         let to = |l: Leader, numbers: &[u64]| numbers.iter().map(|n| (l, *n)).collect::<Vec<_>>();
         // Each leader gets one batch, which has the number of its first command.
-        let mut want = to(leader(2, 4), &[1]);
-        want.extend(to(leader(3, 5), &[2]));
+        let mut want = to(leader(NodeId(2), LastingTerm(4)), &[1]);
+        want.extend(to(leader(NodeId(3), LastingTerm(5)), &[2]));
         assert_eq!(*carried.0.lock(), want);
         assert_eq!(*completed.lock(), [1]);
     }
@@ -559,10 +570,10 @@ mod tests {
     #[test]
     fn stale_leader_is_ignored() {
         let (proposals, carried) = proposals(&Completed::default(), 1);
-        proposals.set_leader(Some(leader(3, 5)));
-        proposals.set_leader(Some(leader(2, 4)));
-        assert_eq!(proposals.leader(), Some(leader(3, 5)));
-        assert_eq!(*carried.0.lock(), [(leader(3, 5), 1)]);
+        proposals.set_leader(Some(leader(NodeId(3), LastingTerm(5))));
+        proposals.set_leader(Some(leader(NodeId(2), LastingTerm(4))));
+        assert_eq!(proposals.leader(), Some(leader(NodeId(3), LastingTerm(5))));
+        assert_eq!(*carried.0.lock(), [(leader(NodeId(3), LastingTerm(5)), 1)]);
     }
 
     #[test]
@@ -582,10 +593,10 @@ mod tests {
         let waits = Arc::downgrade(&client);
         let wanted = Box::new(move || waits.strong_count() > 0);
         proposals.propose_while(&command(), wanted, Box::new(|_| ()));
-        proposals.set_leader(Some(leader(2, 4)));
-        proposals.set_leader(Some(leader(3, 5)));
+        proposals.set_leader(Some(leader(NodeId(2), LastingTerm(4))));
+        proposals.set_leader(Some(leader(NodeId(3), LastingTerm(5))));
         drop(client);
-        proposals.set_leader(Some(leader(2, 6)));
+        proposals.set_leader(Some(leader(NodeId(2), LastingTerm(6))));
         assert_eq!(*carried.0.lock(), [command(), command(), Command::NoOp]);
     }
 
@@ -593,14 +604,14 @@ mod tests {
     fn reply_waits_until_all_serving_nodes_have_applied() {
         let completed = Completed::default();
         let (proposals, _) = proposals(&completed, 2);
-        proposals.peer_applied(2, 9);
-        proposals.peer_applied(3, 9);
+        proposals.peer_applied(NodeId(2), 9);
+        proposals.peer_applied(NodeId(3), 9);
         proposals.applied(10, SESSION, 1, Ok(Outcome::default()));
         assert!(completed.lock().is_empty());
-        proposals.peer_applied(2, 10);
+        proposals.peer_applied(NodeId(2), 10);
         assert!(completed.lock().is_empty());
         // The node that lags behind stops serving, so the reply does not wait for it.
-        proposals.remove_peer(3);
+        proposals.remove_peer(NodeId(3));
         assert_eq!(*completed.lock(), [1]);
         let refused = Refusal::new(ReplyCode::NotFound, "no");
         proposals.applied(11, SESSION, 2, Err(refused));
@@ -617,18 +628,18 @@ mod tests {
         };
         wait(10);
         assert_eq!(*on_done.lock(), 1);
-        proposals.peer_applied(2, 9);
-        proposals.peer_applied(3, 10);
+        proposals.peer_applied(NodeId(2), 9);
+        proposals.peer_applied(NodeId(3), 10);
         assert!(proposals.is_propagated(9) && !proposals.is_propagated(10));
         wait(9);
         assert_eq!(*on_done.lock(), 2);
         wait(10);
         wait(11);
         assert_eq!(*on_done.lock(), 2);
-        proposals.peer_applied(2, 10);
+        proposals.peer_applied(NodeId(2), 10);
         assert_eq!(*on_done.lock(), 3);
-        proposals.remove_peer(2);
-        proposals.remove_peer(3);
+        proposals.remove_peer(NodeId(2));
+        proposals.remove_peer(NodeId(3));
         assert_eq!(*on_done.lock(), 4);
     }
 
@@ -636,7 +647,7 @@ mod tests {
     fn commands_covered_by_a_snapshot_complete_and_do_not_block_later_ones() {
         let completed = Completed::default();
         let (proposals, _) = proposals(&completed, 3);
-        proposals.peer_applied(2, 20);
+        proposals.peer_applied(NodeId(2), 20);
         proposals.snapshot_installed(20, 2);
         assert_eq!(*completed.lock(), [1, 2]);
         proposals.applied(20, SESSION, 3, Ok(Outcome::default()));
@@ -647,7 +658,10 @@ mod tests {
     fn commands_of_other_sessions_are_ignored() {
         let completed = Completed::default();
         let (proposals, _) = proposals(&completed, 1);
-        let other = SessionId { node: 2, boot: 5 };
+        let other = SessionId {
+            node: NodeId(2),
+            boot: 5,
+        };
         proposals.applied(10, other, 1, Ok(Outcome::default()));
         assert!(completed.lock().is_empty());
     }
@@ -665,7 +679,10 @@ mod tests {
         assert_eq!(Applied::decode(&bytes), Some((applied.clone(), &[9][..])));
         applied.forget_before(SESSION);
         assert!(!applied.take(SESSION, 2));
-        applied.forget_before(SessionId { node: 1, boot: 6 });
+        applied.forget_before(SessionId {
+            node: NodeId(1),
+            boot: 6,
+        });
         assert!(applied.take(SESSION, 1));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_body_store::{BodyStore, Tenants};
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_host::{Age, SerialPart, SerialTimer};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -34,7 +34,7 @@ pub fn long_slices() -> Vec<(&'static str, u64)> {
 struct Hold<'a> {
     operation: &'static str,
     group: GroupId,
-    queue: Option<u64>,
+    queue: Option<QueueId>,
     tenants: Option<&'a Tenants>,
     started: Instant,
 }
@@ -65,8 +65,8 @@ impl<'a> Hold<'a> {
         let (vhost, queue) = self.queue.and_then(|id| self.tenants?.names(id)).unzip();
         tracing::warn!(
             operation = self.operation,
-            group = self.group,
-            queue_id = self.queue,
+            group = self.group.0,
+            queue_id = self.queue.map(|queue| queue.0),
             vhost = vhost.as_deref(),
             queue = queue.as_deref(),
             ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
@@ -141,7 +141,7 @@ impl<T> TimedMutex<T> {
         let slice = Hold::start(operation, self.group, self.tenants.as_deref());
         let part = SerialPart {
             kind: "group_lock",
-            id: self.group.into(),
+            id: self.group.0.into(),
         };
         TimedGuard {
             guard,
@@ -152,7 +152,7 @@ impl<T> TimedMutex<T> {
 
     /// Locks for the named operation on one queue.
     #[inline]
-    pub fn lock_queue(&self, operation: &'static str, queue: u64) -> TimedGuard<'_, T> {
+    pub fn lock_queue(&self, operation: &'static str, queue: QueueId) -> TimedGuard<'_, T> {
         let mut guard = self.lock_for(operation);
         guard.slice.queue = Some(queue);
         guard
@@ -204,9 +204,9 @@ mod tests {
 
     #[test]
     fn long_hold_is_counted_under_its_operation() {
-        let mutex = TimedMutex::new(1, ());
+        let mutex = TimedMutex::new(GroupId(1), ());
         for _ in 0..2 {
-            let mut guard = mutex.lock_queue("test", 7);
+            let mut guard = mutex.lock_queue("test", QueueId(7));
             guard.slice.started -= 2 * LONG_SLICE;
         }
         assert!(long_slices().contains(&("test", 2)));

@@ -20,10 +20,10 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leveret_bytes::{ByteReader, Invalid};
+use leveret_bytes::{ByteReader, Invalid, Location, QueueId};
 use leveret_cluster::log::reclaim::Live;
 use leveret_host::Age;
-use leveret_queue::{Location, QueueId, Replica, Run, RunSet, Seq};
+use leveret_queue::{Replica, Run, RunSet, Seq};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -113,7 +113,7 @@ struct Staged {
     /// Each queue's runs. A run lies within one record.
     runs: FxHashMap<QueueId, RunSet>,
     /// The journal records that hold the runs.
-    records: BTreeSet<leveret_storage::Location>,
+    records: BTreeSet<Location>,
     touched: Option<Instant>,
     /// The last inventory proved wrong, so the next snapshot must be sent in full.
     needs_full_snapshot: bool,
@@ -125,13 +125,9 @@ pub(crate) struct Staging(Mutex<Staged>);
 
 impl Staging {
     /// Stages messages that were written to the record at `at`.
-    pub(crate) fn put(
-        &self,
-        messages: impl IntoIterator<Item = (QueueId, Seq)>,
-        at: leveret_storage::Location,
-    ) {
+    pub(crate) fn put(&self, messages: impl IntoIterator<Item = (QueueId, Seq)>, at: Location) {
         let mut staged = self.0.lock();
-        let place = Location(at.to_u64());
+        let place = at;
         for (queue, seq) in messages {
             staged.records.insert(at);
             let runs = staged.runs.entry(queue).or_default();
@@ -141,7 +137,7 @@ impl Staging {
     }
 
     /// The location of the last staged record.
-    pub(crate) fn last(&self) -> Option<leveret_storage::Location> {
+    pub(crate) fn last(&self) -> Option<Location> {
         self.0.lock().records.last().copied()
     }
 
@@ -157,7 +153,7 @@ impl Staging {
         let mut out = MARK.to_le_bytes().to_vec();
         out.extend_from_slice(&(staged.records.len() as u64).to_le_bytes());
         for at in &staged.records {
-            out.extend_from_slice(&at.to_u64().to_le_bytes());
+            out.extend_from_slice(&at.0.to_le_bytes());
         }
         out
     }
@@ -220,14 +216,14 @@ impl Staging {
 ///
 /// # Errors
 /// Returns an error if the list is truncated.
-pub(crate) fn decode_records(bytes: &[u8]) -> io::Result<(Vec<leveret_storage::Location>, &[u8])> {
+pub(crate) fn decode_records(bytes: &[u8]) -> io::Result<(Vec<Location>, &[u8])> {
     let short = |_| io::Error::other("a checkpoint is truncated in its staged records");
     let mut input = ByteReader::new(bytes);
     if input.u64() != Ok(MARK) {
         return Ok((Vec::new(), bytes));
     }
     let count = input.u64().map_err(short)?;
-    let records = (0..count).map(|_| input.u64().map(leveret_storage::Location::from_u64));
+    let records = (0..count).map(|_| input.u64().map(Location));
     let records = records.collect::<Result<_, _>>().map_err(short)?;
     Ok((records, input.rest()))
 }
@@ -261,7 +257,7 @@ pub(crate) fn decode(have: &[u8]) -> io::Result<FxHashMap<QueueId, Ranges>> {
     let mut queues = FxHashMap::default();
     let mut input = ByteReader::new(have);
     while !input.is_empty() {
-        let queue = input.u64().map_err(short)?;
+        let queue = QueueId(input.u64().map_err(short)?);
         let ranges = (0..input.u32().map_err(short)?).map(|_| {
             let first = input.u64()?;
             let end = first.checked_add(input.u32()?.into());
@@ -277,24 +273,27 @@ pub(crate) fn decode(have: &[u8]) -> io::Result<FxHashMap<QueueId, Ranges>> {
 mod tests {
     use super::*;
 
-    fn at(offset: u32) -> leveret_storage::Location {
-        leveret_storage::Location::new(7, offset)
+    fn at(offset: u32) -> Location {
+        Location::new(7, offset)
     }
 
     #[test]
     fn inventory_round_trips_and_is_subtracted_from_ranges() {
         let staging = Staging::default();
         for seq in [4, 5, 9, 6] {
-            staging.put([(1, seq)], at(seq as u32 * 8));
+            staging.put([(QueueId(1), seq)], at(seq as u32 * 8));
         }
-        staging.put([(3, 1)], at(8));
+        staging.put([(QueueId(3), 1)], at(8));
         let have = staging.inventory(&Replica::new());
         let queues = decode(&have).expect("ranges");
-        assert_eq!(queues[&1], vec![4..7, 9..10]);
-        assert_eq!(queues[&3], vec![1..2]);
-        assert_eq!(subtract(0..12, &queues[&1]), vec![0..4, 7..9, 10..12]);
-        assert_eq!(subtract(5..7, &queues[&1]), Ranges::new());
-        assert_eq!(subtract(7..9, &queues[&1]), vec![7..9]);
+        assert_eq!(queues[&QueueId(1)], vec![4..7, 9..10]);
+        assert_eq!(queues[&QueueId(3)], vec![1..2]);
+        assert_eq!(
+            subtract(0..12, &queues[&QueueId(1)]),
+            vec![0..4, 7..9, 10..12]
+        );
+        assert_eq!(subtract(5..7, &queues[&QueueId(1)]), Ranges::new());
+        assert_eq!(subtract(7..9, &queues[&QueueId(1)]), vec![7..9]);
         assert_eq!(subtract(2..3, &[]), vec![2..3]);
         for cut in 1..have.len() {
             assert!(decode(&have[..cut]).is_err() || cut == 36, "{cut}");
@@ -303,7 +302,7 @@ mod tests {
 
     /// The staged runs of queue 1, as (sequence numbers, record offset).
     fn runs_in(staging: &Staging, range: Range<Seq>) -> Vec<(Range<Seq>, u32)> {
-        let runs = staging.runs_in(1, range);
+        let runs = staging.runs_in(QueueId(1), range);
         let place = |run: Run| (run.first..run.end(), run.location.offset());
         runs.into_iter().map(place).collect()
     }
@@ -311,11 +310,11 @@ mod tests {
     #[test]
     fn consecutive_messages_in_a_record_form_one_run() {
         let staging = Staging::default();
-        staging.put((10..1000).map(|seq| (1, seq)), at(64));
-        staging.put((1000..2000).map(|seq| (1, seq)), at(128));
+        staging.put((10..1000).map(|seq| (QueueId(1), seq)), at(64));
+        staging.put((1000..2000).map(|seq| (QueueId(1), seq)), at(128));
         // Duplicates, then messages out of order.
-        staging.put((500..600).map(|seq| (1, seq)), at(192));
-        staging.put([5, 3, 4, 6].map(|seq| (1, seq)), at(256));
+        staging.put((500..600).map(|seq| (QueueId(1), seq)), at(192));
+        staging.put([5, 3, 4, 6].map(|seq| (QueueId(1), seq)), at(256));
         assert_eq!(
             runs_in(&staging, 0..5000),
             [(3..5, 256), (5..7, 256), (10..1000, 64), (1000..2000, 128)]
@@ -333,17 +332,17 @@ mod tests {
     #[test]
     fn staged_messages_stay_until_cleared_or_distrusted() {
         let staging = Staging::default();
-        staging.put([(1, 4)], at(64));
+        staging.put([(QueueId(1), 4)], at(64));
         assert_eq!(runs_in(&staging, 0..9), [(4..5, 64)]);
         let mut live = BTreeMap::new();
         staging.live(&mut live);
         assert_eq!(live.keys().copied().collect::<Vec<_>>(), [7]);
         assert_eq!(staging.last(), Some(at(64)));
         staging.invalidate();
-        staging.put([(1, 5)], at(72));
+        staging.put([(QueueId(1), 5)], at(72));
         assert!(staging.inventory(&Replica::new()).is_empty());
         staging.clear();
-        staging.put([(1, 5)], at(72));
+        staging.put([(QueueId(1), 5)], at(72));
         assert!(!staging.inventory(&Replica::new()).is_empty());
     }
 
@@ -351,8 +350,8 @@ mod tests {
     fn checkpoint_lists_the_staged_records() {
         let staging = Staging::default();
         assert!(staging.encode_records().is_empty());
-        staging.put([(1, 4), (2, 7)], at(64));
-        staging.put([(1, 5)], at(128));
+        staging.put([(QueueId(1), 4), (QueueId(2), 7)], at(64));
+        staging.put([(QueueId(1), 5)], at(128));
         staging.put([], at(192));
         let mut bytes = staging.encode_records();
         bytes.extend_from_slice(b"what follows");

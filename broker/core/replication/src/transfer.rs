@@ -15,12 +15,13 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use leveret_bytes::{Location, QueueId};
 use leveret_cluster::raft::snapshot::{
     CHUNK_BYTES_MAX, MEMORY_BYTES_MAX, SnapshotChunks, SnapshotSink, SnapshotSource,
 };
 use leveret_cluster::{RecoveredGroup, STAGED};
 use leveret_queue::entry::{EntryReader, Op};
-use leveret_queue::{EntryBuf, QueueId, Replica, Seq};
+use leveret_queue::{EntryBuf, Replica, Seq};
 use leveret_storage::RecordKind;
 
 pub(crate) use self::lost::LostBySegment;
@@ -198,7 +199,7 @@ impl SnapshotSink for Sink {
                     .map_err(io::Error::other)?;
                 if self.came == 0 {
                     tracing::info!(
-                        group = self.group.id(),
+                        group = self.group.id().0,
                         "receiving the messages of a snapshot"
                     );
                 }
@@ -231,7 +232,7 @@ impl SnapshotSink for Sink {
             Ok(replica) => {
                 let (group, came) = (self.group.id(), self.came);
                 let messages: u64 = replica.queues().map(|(_, q)| q.messages()).sum();
-                tracing::info!(group, messages, came, "snapshot received");
+                tracing::info!(group = group.0, messages, came, "snapshot received");
                 Ok(Box::new(Received { replica, _own: own }))
             }
             Err(error) => {
@@ -268,7 +269,7 @@ fn messages_of(payload: &Bytes) -> io::Result<Vec<(QueueId, Seq)>> {
 
 /// Returns the locations of the records staged before a restart: those in the checkpoint and those
 /// after it.
-pub fn staged_records(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
+pub fn staged_records(recovered: &RecoveredGroup) -> Vec<Location> {
     let checkpoint = recovered.checkpoint.as_ref();
     let known = checkpoint.and_then(|(_, state)| staging::decode_records(state).ok());
     let mut records = known.map_or_else(Vec::new, |(records, _)| records);
@@ -280,7 +281,7 @@ pub fn staged_records(recovered: &RecoveredGroup) -> Vec<leveret_storage::Locati
 /// many there are.
 ///
 /// Reads every record from disk, so it must not run on an async runtime thread.
-pub fn restage(group: &ReplicatedGroup, records: &[leveret_storage::Location]) -> usize {
+pub fn restage(group: &ReplicatedGroup, records: &[Location]) -> usize {
     let own = group.pin_replica();
     let journal = group.store().journal();
     let mut kept = 0;
@@ -304,7 +305,7 @@ pub fn restage(group: &ReplicatedGroup, records: &[leveret_storage::Location]) -
     if kept > 0 {
         let group = group.id();
         tracing::info!(
-            group,
+            group = group.0,
             messages = kept,
             "kept the messages of an interrupted snapshot"
         );
@@ -334,9 +335,10 @@ pub fn install(group: &ReplicatedGroup, received: Box<dyn Any + Send>) -> io::Re
 mod tests {
     use std::path::Path;
 
-    use leveret_cluster::GroupId;
+    use leveret_bytes::{GroupId, NodeId};
+    use leveret_cluster::raft::types::LastingTerm;
     use leveret_queue::entry::BatchBuilder;
-    use leveret_queue::{DeadLetter, EntryBuilder, Location, NewMessage, SessionId, Store};
+    use leveret_queue::{DeadLetter, EntryBuilder, NewMessage, SessionId, Store};
     use leveret_storage::disk::sim::SimDisk;
     use leveret_storage::{Journal, JournalConfig};
 
@@ -346,18 +348,18 @@ mod tests {
     use leveret_body_store::BodyStore;
     use leveret_body_store::damage::Unreadable;
 
-    const GROUP: GroupId = 256;
-    const QUEUE: QueueId = 5;
+    const GROUP: GroupId = GroupId(256);
+    const QUEUE: QueueId = QueueId(5);
     /// Messages per entry.
     const MANY: u64 = 1000;
 
     struct NullHost;
 
     impl GroupHost for NullHost {
-        fn is_link_clear(&self, _: u64) -> bool {
+        fn is_link_clear(&self, _: NodeId) -> bool {
             true
         }
-        fn propose(&self, _: GroupId, _: u64, _: Bytes) {}
+        fn propose(&self, _: GroupId, _: LastingTerm, _: Bytes) {}
         fn send_reply(&self, _: SessionId, _: GroupId, _: Leader, _: FromLeader) {}
         fn dead_letter(&self, _: GroupId, _: DeadLetter) {}
         fn transactions_changed(&self, _: GroupId) {}
@@ -371,7 +373,7 @@ mod tests {
         fn confirm_leadership(&self, _: GroupId, _: Leader) -> bool {
             false
         }
-        fn may_hold_lease(&self, _: u64) -> bool {
+        fn may_hold_lease(&self, _: NodeId) -> bool {
             false
         }
         fn ahead_ms(&self, _: SessionId) -> Option<i64> {
@@ -386,14 +388,14 @@ mod tests {
         fn has_queue(&self, _: QueueId) -> bool {
             false
         }
-        fn round_trip(&self, _: u64) -> std::time::Duration {
+        fn round_trip(&self, _: NodeId) -> std::time::Duration {
             std::time::Duration::ZERO
         }
-        fn node_name(&self, node: u64) -> String {
+        fn node_name(&self, node: NodeId) -> String {
             format!("node {node}")
         }
         fn stepped_down(&self, _: GroupId) {}
-        fn pause_publishers(&self, _: u64, _: GroupId, _: QueueId, _: u8) {}
+        fn pause_publishers(&self, _: NodeId, _: GroupId, _: QueueId, _: u8) {}
         fn applied(&self, _: GroupId, _: u64, _: &Bytes, _: u64) {}
     }
 
@@ -408,19 +410,19 @@ mod tests {
             config,
             Arc::new(disk),
             Box::new(|_| ()),
-            leveret_storage::Location::ZERO,
+            Location::ZERO,
             &mut |_| Ok(()),
         )
         .expect("an empty journal");
         let other = Bytes::from(vec![9; other_bytes]);
         journal
-            .append(RecordKind::Entry, 0, 1, 1, 1, other, false)
+            .append(RecordKind::Entry, 0, GroupId(1), 1, 1, other, false)
             .expect("room");
         let (pager, gauge) = (Arc::clone(&journal), Arc::default());
         let fatal = Box::new(|error: &str| panic!("{error}"));
         let store = Arc::new(BodyStore::new(journal, pager, gauge, u64::MAX >> 1, fatal));
         let (replica, host) = (Replica::new(), Arc::new(NullHost));
-        let group = ReplicatedGroup::new(GROUP, 1, replica, store, host);
+        let group = ReplicatedGroup::new(GROUP, NodeId(1), replica, store, host);
         Arc::new(group)
     }
 
@@ -453,11 +455,14 @@ mod tests {
             GROUP,
             &group.pin_replica(),
             queues.iter().map(|id| (*id, Default::default())),
-            Location::START,
+            Location::ZERO,
             1,
         );
         machine.admit(&mut entry, 1, &**group.store(), &mut Default::default());
-        let session = SessionId { node: 1, boot: 1 };
+        let session = SessionId {
+            node: NodeId(1),
+            boot: 1,
+        };
         batch.entry(session, index, &entry.finish(None));
         let payload = batch.finish(None);
         let journal = group.store().journal();
@@ -470,9 +475,9 @@ mod tests {
             payload.clone(),
             false,
         );
-        let at = Location(at.expect("room").to_u64());
+        let at = Location(at.expect("room").0);
         group
-            .apply((1, index), &payload, at, Location::START, 1)
+            .apply((LastingTerm(1), index), &payload, at, Location::ZERO, 1)
             .expect("a well-formed entry");
     }
 
@@ -588,7 +593,7 @@ mod tests {
 
     #[test]
     fn shared_message_is_sent_once_and_stays_shared() {
-        let queues: Vec<QueueId> = (QUEUE..QUEUE + 10).collect();
+        let queues: Vec<QueueId> = (QUEUE.0..QUEUE.0 + 10).map(QueueId).collect();
         let (leader, late, later) = (member(8), member(8), member(8));
         (1..=3).for_each(|index| apply_to(&leader, index, &queues));
         apply_to(&late, 1, &queues);

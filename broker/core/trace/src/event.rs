@@ -4,8 +4,9 @@
 use std::ops::Range;
 
 use leveret_amqp_codec::PropertiesRef;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::entry::{SETTLED_ACKED, SETTLED_PURGED};
-use leveret_queue::{DeadReason, QueueId, Seq};
+use leveret_queue::{DeadReason, Seq};
 use serde::{Deserialize, Serialize};
 
 /// Limit on queue names in one event. Further queues are only counted.
@@ -71,7 +72,7 @@ pub enum EventKind {
     /// replicated.
     Logged {
         /// The queue's group.
-        group: u32,
+        group: GroupId,
         /// The Raft log index; `None` if the group is not replicated.
         index: Option<u64>,
         /// The queue that the message entered.
@@ -83,7 +84,7 @@ pub enum EventKind {
     /// `basic.nack`.
     Refused {
         /// The queue's group.
-        group: u32,
+        group: GroupId,
         /// The Raft log index; `None` if the group is not replicated.
         index: Option<u64>,
     },

@@ -25,9 +25,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use leveret_amqp_codec::PropertiesRef;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::entry::{EntryReader, Op, batch};
-use leveret_queue::{EntryBuf, QueueId, Seq};
+use leveret_queue::{EntryBuf, Seq};
 use leveret_topology::{Name, Topology};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;

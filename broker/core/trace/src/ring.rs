@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use leveret_queue::{QueueId, Seq};
+use leveret_bytes::QueueId;
+use leveret_queue::Seq;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

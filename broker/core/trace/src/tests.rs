@@ -56,24 +56,29 @@ fn only_watched_messages_are_recorded() {
     assert!(tracing.tap("/", "c", None).is_none());
     tracing.watch(&request(Some("a"), None), None, 1000);
     assert!(tracing.has_watches() && tracing.epoch() > 0);
-    tracing.entry(3, Some(7), &entry(5, &["b", "a", "c"]), 1001);
+    tracing.entry(
+        GroupId(3),
+        Some(7),
+        &entry(QueueId(5), &["b", "a", "c"]),
+        1001,
+    );
     let all = tracing.all();
     let [event] = &all[..] else {
         panic!("{all:?}");
     };
     assert_eq!(event.ids.message_id.as_deref(), Some("a"));
     let logged = EventKind::Logged {
-        group: 3,
+        group: GroupId(3),
         index: Some(7),
-        queue: 5,
+        queue: QueueId(5),
         seq: 1,
     };
     assert_eq!(event.what, logged);
     // A removal is recorded only if it covers a watched message.
-    tracing.removed(5, (5, 2), 0, None, 1002);
-    tracing.removed(6, (0, 9), 0, None, 1002);
+    tracing.removed(QueueId(5), (5, 2), 0, None, 1002);
+    tracing.removed(QueueId(6), (0, 9), 0, None, 1002);
     assert_eq!(tracing.all().len(), 1);
-    tracing.removed(5, (0, 2), 2, Some(9), 1002);
+    tracing.removed(QueueId(5), (0, 2), 2, Some(9), 1002);
     let last = tracing.all().pop().unwrap();
     assert!(matches!(last.what, EventKind::Gone { why, .. } if why == "expired"));
 }
@@ -81,7 +86,7 @@ fn only_watched_messages_are_recorded() {
 #[test]
 fn watch_expires() {
     let tracing = Tracing::default();
-    tracing.watch(&request(None, Some("q")), Some(5), 1000);
+    tracing.watch(&request(None, Some("q")), Some(QueueId(5)), 1000);
     let tap = tracing.tap("/", "c", None).unwrap();
     assert!(tap.wants(1000, &properties("x"), |name| name == "q"));
     assert!(!tap.wants(1000, &properties("x"), |name| name == "r"));
@@ -107,9 +112,9 @@ fn watches_and_events_are_bounded() {
     assert_eq!(tracing.active_watches(1000).len(), WATCHES_MAX);
     let ring = Ring::default();
     let what = |seq| EventKind::Logged {
-        group: 1,
+        group: GroupId(1),
         index: None,
-        queue: 1,
+        queue: QueueId(1),
         seq,
     };
     for second in 0..10 {
@@ -146,13 +151,13 @@ fn events_of_all_nodes_merge_into_one_timeline() {
         what,
     };
     let logged = |queue, seq| EventKind::Logged {
-        group: 1,
+        group: GroupId(1),
         index: Some(4),
         queue,
         seq,
     };
     let gone = |first, count| EventKind::Gone {
-        queue: 7,
+        queue: QueueId(7),
         first,
         count,
         why: "acked".to_owned(),
@@ -171,9 +176,9 @@ fn events_of_all_nodes_merge_into_one_timeline() {
     let seen = vec![
         ("n2".to_owned(), event(9, &none, gone(1, 5))),
         ("n2".to_owned(), event(10, &none, gone(6, 5))),
-        ("n1".to_owned(), event(2, &ids, logged(7, 3))),
+        ("n1".to_owned(), event(2, &ids, logged(QueueId(7), 3))),
         // This queue is in another virtual host.
-        ("n1".to_owned(), event(3, &ids, logged(8, 3))),
+        ("n1".to_owned(), event(3, &ids, logged(QueueId(8), 3))),
         ("n3".to_owned(), event(1, &ids, published)),
     ];
     let mut timeline = Timeline::default();
@@ -181,7 +186,10 @@ fn events_of_all_nodes_merge_into_one_timeline() {
         vhost: vhost.to_owned(),
         name: "q".to_owned(),
     };
-    timeline.add_queue_names(BTreeMap::from([(7, name("/")), (8, name("other"))]));
+    timeline.add_queue_names(BTreeMap::from([
+        (QueueId(7), name("/")),
+        (QueueId(8), name("other")),
+    ]));
     let picked = timeline.select(&request(Some("a"), None), seen);
     let words: Vec<_> = picked
         .iter()
@@ -199,11 +207,11 @@ fn events_of_all_nodes_merge_into_one_timeline() {
 fn queue_deletion_is_reported_once() {
     let tracing = Tracing::default();
     tracing.watch(&request(Some("a"), None), None, 1000);
-    tracing.entry(3, Some(7), &entry(5, &["a", "a"]), 1001);
-    tracing.removed(5, (0, 1), 0, Some(8), 1002);
-    tracing.queue_deleted(6, 1003);
-    tracing.queue_deleted(5, 1003);
-    tracing.queue_deleted(5, 1004);
+    tracing.entry(GroupId(3), Some(7), &entry(QueueId(5), &["a", "a"]), 1001);
+    tracing.removed(QueueId(5), (0, 1), 0, Some(8), 1002);
+    tracing.queue_deleted(QueueId(6), 1003);
+    tracing.queue_deleted(QueueId(5), 1003);
+    tracing.queue_deleted(QueueId(5), 1004);
     let seen: Vec<_> = tracing
         .all()
         .into_iter()

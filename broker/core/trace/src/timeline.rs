@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_queue::{QueueId, Seq};
+use leveret_bytes::QueueId;
+use leveret_queue::Seq;
 use serde::{Deserialize, Serialize};
 
 use super::event::{Client, Event, EventKind, Ids};

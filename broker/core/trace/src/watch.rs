@@ -2,7 +2,7 @@
 //! them.
 
 use leveret_amqp_codec::PropertiesRef;
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_topology::Name;
 use serde::{Deserialize, Serialize};
 

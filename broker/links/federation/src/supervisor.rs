@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_node::cluster_node::Assignment;

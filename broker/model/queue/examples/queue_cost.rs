@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_queue::{
-    ConsumerSpec, Delivery, Effects, EntryBuilder, Link, Location, Machine, NewMessage, NoStore,
-    Settings, UnackedRange, Waiter, checkpoint,
+    ConsumerSpec, Delivery, Effects, EntryBuilder, Link, Machine, NewMessage, NoStore, Settings,
+    UnackedRange, Waiter, checkpoint,
 };
 
 const BATCH: u64 = 500;
-const QUEUE: u64 = 1;
+const QUEUE: QueueId = QueueId(1);
 
 /// A connection with unlimited credit that discards its deliveries.
 #[derive(Default)]
@@ -70,7 +71,7 @@ fn cpu_nanos() -> u64 {
 
 /// Nanoseconds per message to build, to admit, apply and deliver, and to ack.
 fn throughput(rounds: u64, durable: bool, no_ack: bool) -> [f64; 3] {
-    let mut machine = Machine::new(0);
+    let mut machine = Machine::new(GroupId(0));
     let settings = Settings {
         durable,
         ..Settings::default()
@@ -120,7 +121,7 @@ fn resident_kib() -> u64 {
 }
 
 fn backlog(messages: u64) {
-    let mut machine = Machine::new(0);
+    let mut machine = Machine::new(GroupId(0));
     let settings = Settings {
         durable: true,
         ..Settings::default()
@@ -161,7 +162,7 @@ fn backlog(messages: u64) {
         bytes.len() as f64 / messages as f64
     );
     let start = Instant::now();
-    let mut again = Machine::new(0);
+    let mut again = Machine::new(GroupId(0));
     again.create(QUEUE, settings, 0);
     for (id, state) in checkpoint::decode(&bytes).expect("encoded here") {
         again.restore(id, state);

@@ -17,10 +17,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, QueueId};
 
 use crate::entry::EntryError;
-use crate::{QueueId, QueueState, Seq};
+use crate::{QueueState, Seq};
 
 /// The limit on the encoded annotations of one message.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 32 << 10;
@@ -262,7 +262,7 @@ impl Amendments {
     pub(crate) fn decode(input: &mut ByteReader<'_>) -> Result<Amendments, EntryError> {
         let (mut all, mut last) = (Amendments::default(), None);
         while !input.is_empty() {
-            let key = (input.u64()?, input.u64()?);
+            let key = (QueueId(input.u64()?), input.u64()?);
             match Amendment::read(input).filter(|_| last.replace(key) < Some(key)) {
                 Some(amendment) => all.set(key.0, key.1, amendment),
                 None => return input.malformed(),

@@ -9,6 +9,7 @@ mod notes;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
+use leveret_bytes::{Location, QueueId};
 use rustc_hash::FxHashMap;
 
 use crate::amendment::QueueAmendments;
@@ -18,10 +19,7 @@ use crate::handover::SeqSet;
 use crate::handover::letters::{LetterState, LoggedLines};
 use crate::message_state::{MessageState, Standing};
 use crate::ready::Hot;
-use crate::{
-    Location, Message, QueueId, QueueState, Replica, Run, RunSet, Seq, Store, StoreError,
-    TtlHistory,
-};
+use crate::{Message, QueueState, Replica, Run, RunSet, Seq, Store, StoreError, TtlHistory};
 
 /// Messages that all cursors of a [`CaptureReader`] together read ahead, at most.
 const READ_AHEAD_MESSAGES: usize = 256 * 1024;

@@ -22,10 +22,10 @@ use std::collections::BTreeMap;
 pub(crate) use self::compact::encode_state;
 pub use self::compact::{BlockAddress, Load, Locate};
 pub use self::sections::{Sections, append_amendments, append_keys};
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, Location, QueueId};
 
 use crate::entry::EntryError;
-use crate::{Location, QueueId, QueueState, Run, RunSet, TtlHistory};
+use crate::{QueueState, Run, RunSet, TtlHistory};
 
 const PLAIN_VERSION: u32 = 1;
 pub(crate) const COMPACT_VERSION: u32 = 3;
@@ -127,7 +127,7 @@ pub fn decode_whole(
     let queues = c.count(8 + states.bytes_min())?;
     let mut all = Vec::with_capacity(queues);
     for _ in 0..queues {
-        let id = c.u64()?;
+        let id = QueueId(c.u64()?);
         all.push((id, states.read(&mut c)?));
     }
     Ok((all, Sections::read(&mut c)?))

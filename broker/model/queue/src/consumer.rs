@@ -776,15 +776,17 @@ impl Consumers {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::{GroupId, Location, QueueId};
+
     use super::*;
     use crate::queue::{Ctx, Queue, Staging};
-    use crate::{Effects, Location, NoStore, Settings};
+    use crate::{Effects, NoStore, Settings};
 
     /// Regression: after four billion deliveries, closing the channel did not requeue unacked
     /// messages.
     #[test]
     fn unacked_messages_requeue_after_delivery_numbers_exceed_u32() {
-        let mut queue = Queue::new(1, Settings::default(), 0);
+        let mut queue = Queue::new(QueueId(1), Settings::default(), 0);
         let spec = ConsumerSpec::new(Arc::new(()), 1);
         let slot = queue.attach(spec, None, 0).expect("nothing in the way");
         let consumer = queue.consumers.find(slot).expect("just attached");
@@ -792,7 +794,7 @@ mod tests {
         consumer.hold(Hot {
             seq: 1,
             message: None,
-            location: Location::START,
+            location: Location::ZERO,
             size: 10,
             overhead: 0,
             returns: 0,
@@ -803,7 +805,7 @@ mod tests {
         queue.unacked = 1;
         queue.unacked_bytes = 10;
         let ctx = &mut Ctx {
-            group: 1,
+            group: GroupId(1),
             is_armed: false,
             is_mirrored: false,
             now_ms: 0,

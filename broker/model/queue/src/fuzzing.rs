@@ -4,13 +4,13 @@
 pub(crate) mod chunks;
 
 use bytes::Bytes;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, GroupId, Location, QueueId};
 
 use crate::entry::{EntryReader, Op, batch};
 use crate::handover::Notes;
 use crate::{
-    BatchBuilder, Block, EntryBuf, EntryBuilder, Location, Machine, NewMessage, NoStore, Part,
-    Replica, Seq, Settings, checkpoint,
+    BatchBuilder, Block, EntryBuf, EntryBuilder, Machine, NewMessage, NoStore, Part, Replica, Seq,
+    Settings, checkpoint,
 };
 
 /// Checks that an entry is read within bounds and round-trips, and that neither `apply` nor
@@ -29,7 +29,7 @@ pub fn entry(data: &[u8]) {
         chunks::check_entry(&buf);
         return replay(&buf);
     }
-    let queues: Vec<(u64, Seq)> = reader.queues().collect();
+    let queues: Vec<(QueueId, Seq)> = reader.queues().collect();
     let id = |slot: u16| {
         queues
             .get(usize::from(slot))
@@ -42,7 +42,7 @@ pub fn entry(data: &[u8]) {
         let (exchange, routing_key, properties, body) = message.content();
         match op.op {
             Op::Enqueue => {
-                let slots: Vec<u64> = op.slots().map(id).collect();
+                let slots: Vec<QueueId> = op.slots().map(id).collect();
                 let message = NewMessage {
                     exchange,
                     routing_key,
@@ -56,7 +56,7 @@ pub fn entry(data: &[u8]) {
                 again.enqueue(&slots, &message, true);
             }
             Op::Relocated => {
-                let places: Vec<(u64, Seq)> = op
+                let places: Vec<(QueueId, Seq)> = op
                     .places()
                     .filter_map(|(slot, seq)| Some((queues.get(usize::from(slot))?.0, seq)))
                     .collect();
@@ -113,7 +113,7 @@ fn replay(buf: &std::sync::Arc<EntryBuf>) {
     let Ok(reader) = EntryReader::new(buf) else {
         return;
     };
-    let mut ids: Vec<u64> = reader.queues().map(|(id, _)| id).take(64).collect();
+    let mut ids: Vec<QueueId> = reader.queues().map(|(id, _)| id).take(64).collect();
     ids.sort_unstable();
     ids.dedup();
     let settings = Settings {
@@ -122,12 +122,12 @@ fn replay(buf: &std::sync::Arc<EntryBuf>) {
         max_priority: 3,
         ..Settings::default()
     };
-    let mut machine = Machine::new(0);
+    let mut machine = Machine::new(GroupId(0));
     ids.iter().for_each(|id| machine.create(*id, settings, 0));
     let mut effects = crate::Effects::default();
     let applied = machine.apply(buf, Location(0), 0, &NoStore, &mut effects);
     assert_eq!(machine.check_lists(), Ok(()));
-    let mut second = Machine::new(0);
+    let mut second = Machine::new(GroupId(0));
     ids.iter().for_each(|id| second.create(*id, settings, 0));
     // A running machine has written the notes itself, so only a replay decodes them.
     let is_known = |slot| reader.queue(slot).is_some_and(|id| ids.contains(&id));
@@ -160,7 +160,7 @@ pub fn checkpoint(data: &[u8]) {
     };
     let again = checkpoint::encode(&state);
     assert_eq!(checkpoint::decode(&again).as_ref(), Ok(&state));
-    let mut machine = Machine::new(0);
+    let mut machine = Machine::new(GroupId(0));
     machine.restore_notes(&mut sections);
     machine.restore_keys(sections.keys);
     machine.restore_amendments(sections.amendments);
@@ -182,7 +182,14 @@ pub fn batch(data: &[u8]) {
     let payload = Bytes::copy_from_slice(data);
     let mut found = Vec::new();
     for id in 0..4 {
-        let read = batch::read_messages(&payload, Location(8), id, &(0..u64::MAX), 9, &mut found);
+        let read = batch::read_messages(
+            &payload,
+            Location(8),
+            QueueId(id),
+            &(0..u64::MAX),
+            9,
+            &mut found,
+        );
         found.clear();
         assert!(read.is_err() || batch::is_batch(&payload) || batch::parts(&payload).is_err());
     }
@@ -228,7 +235,7 @@ pub fn batch(data: &[u8]) {
     ids.iter().for_each(|id| one.create(*id, 3));
     let mut two = one.clone();
     let before = one.clone();
-    let applied = one.apply(&payload, Location(8), Location::START);
+    let applied = one.apply(&payload, Location(8), Location::ZERO);
     let other = two.apply(&payload, Location(1 << 32), Location(1 << 31));
     assert_eq!(
         applied.as_ref().map(|a| a.parts.len()),
@@ -236,8 +243,14 @@ pub fn batch(data: &[u8]) {
     );
     assert_eq!(one.digest(), two.digest());
     reloaded(&one);
-    let settings = |id: &u64| (*id, Settings::default());
-    let mut machine = Machine::lead(0, &before, ids.iter().map(settings), Location(9), 0);
+    let settings = |id: &QueueId| (*id, Settings::default());
+    let mut machine = Machine::lead(
+        GroupId(0),
+        &before,
+        ids.iter().map(settings),
+        Location(9),
+        0,
+    );
     let mut effects = crate::Effects::default();
     machine.go(0, &NoStore, &mut effects);
     if let Ok(applied) = applied {
@@ -266,7 +279,7 @@ pub fn replica(data: &[u8]) {
     };
     reloaded(&replica);
     let queues = replica.queues().map(|(id, _)| (id, Settings::default()));
-    let mut machine = Machine::lead(0, &replica, queues, Location(9), 0);
+    let mut machine = Machine::lead(GroupId(0), &replica, queues, Location(9), 0);
     machine.go(0, &NoStore, &mut crate::Effects::default());
     assert_eq!(machine.check_lists(), Ok(()));
 }

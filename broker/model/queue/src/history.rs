@@ -6,8 +6,10 @@
 use std::ops::Range;
 use std::sync::OnceLock;
 
+use leveret_bytes::QueueId;
+
 use crate::account::Reason;
-use crate::{EntryBuilder, Message, OverheadCount, QueueId, Seq};
+use crate::{EntryBuilder, Message, OverheadCount, Seq};
 
 /// Something that has happened in a queue.
 #[derive(Debug)]

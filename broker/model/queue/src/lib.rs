@@ -69,9 +69,7 @@ pub use fuzzing::chunks::samples as chunk_samples;
 pub use handover::GroupNotes;
 pub use handover::letters::{Obstacle, Progress};
 pub use limiter::{Limiter, PLACES_MAX, Turn};
-pub use link::{
-    DELIVERIES_KEPT, Delivery, Link, Location, NoStore, Store, StoreError, Stored, Waiter,
-};
+pub use link::{DELIVERIES_KEPT, Delivery, Link, NoStore, Store, StoreError, Stored, Waiter};
 pub use machine::bounds::BoundLog;
 pub use machine::handover::ConsumerNames;
 pub use machine::{
@@ -99,9 +97,6 @@ pub use table::{Changed, Cursor};
 pub use tags::{SettleRange, Tags};
 pub use tenant::{Budgets, Tenant};
 pub use ttl::TtlHistory;
-
-/// A queue's identity: the metadata index of the command that created it. Never reused.
-pub type QueueId = u64;
 
 /// A message's sequence number in its queue. It rises by one per enqueue, may have gaps, and is
 /// never reused.

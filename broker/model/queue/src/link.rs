@@ -2,49 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::{ConsumerSlot, Message, QueueId, Run, Seq, Standing, UnderWay};
+use leveret_bytes::{GroupId, Location, QueueId};
 
-/// Where a message is on disk: `segment << 32 | offset` of its record, bit 63 set when it is in the pager.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Location(pub u64);
-
-impl Location {
-    /// The message is in memory only.
-    pub const NONE: Location = Location(u64::MAX);
-    /// Where a journal begins: before every record.
-    pub const START: Location = Location(0);
-    /// Set in the locations of the pager.
-    pub const PAGED: u64 = 1 << 63;
-
-    /// The smallest location after this one.
-    pub(crate) fn next(self) -> Location {
-        Location(self.0.saturating_add(1))
-    }
-
-    /// Whether there is a copy on disk.
-    #[inline]
-    pub fn is_some(self) -> bool {
-        self.0 != u64::MAX
-    }
-
-    /// Whether the copy is in the journal (survives a restart).
-    #[inline]
-    pub fn is_journaled(self) -> bool {
-        self.0 & Self::PAGED == 0
-    }
-
-    /// Segment and store, comparable for equality.
-    #[inline]
-    pub fn segment(self) -> u32 {
-        (self.0 >> 32) as u32
-    }
-
-    /// Byte offset in the segment.
-    #[inline]
-    pub fn offset(self) -> u32 {
-        self.0 as u32
-    }
-}
+use crate::{ConsumerSlot, Message, Run, Seq, Standing, UnderWay};
 
 /// The capacity that an emptied delivery vector retains: enough for one socket read. Freeing and
 /// regrowing it on each read would cause page faults.
@@ -73,7 +33,7 @@ pub struct Delivery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
     /// The group of the queue, as given to [`crate::Machine::new`].
-    pub group: u32,
+    pub group: GroupId,
     /// The queue.
     pub queue: QueueId,
     /// The consumer in that queue.
@@ -163,7 +123,7 @@ pub trait Store: Send + Sync {
     /// as [`Store::read`].
     fn try_read(
         &self,
-        _group: u32,
+        _group: GroupId,
         queue: QueueId,
         run: Run,
         out: &mut Vec<Stored>,
@@ -185,7 +145,7 @@ pub trait Store: Send + Sync {
     }
 
     /// A hint that the queue will soon read these runs, in this order.
-    fn read_ahead(&self, _group: u32, _queue: QueueId, _runs: Vec<Run>) {}
+    fn read_ahead(&self, _group: GroupId, _queue: QueueId, _runs: Vec<Run>) {}
 
     /// Drops a value that takes long to free, on another thread if the store has one.
     fn dispose(&self, _garbage: Box<dyn Send>) {}

@@ -5,11 +5,12 @@
 
 use std::ops::{ControlFlow, Range};
 
+use leveret_bytes::{Location, QueueId};
 use rustc_hash::FxHashMap;
 
 use crate::handover::Delivered;
 use crate::ready::{Hot, read_run};
-use crate::{DeadReason, Location, Message, Obstacle, QueueId, Run, Seq, Store, StoreError};
+use crate::{DeadReason, Message, Obstacle, Run, Seq, Store, StoreError};
 
 /// Approximate limit on the bytes of one read from the store.
 const READ_BYTES: usize = 512 << 10;

@@ -2,9 +2,11 @@
 
 use std::ops::Range;
 
+use leveret_bytes::{Location, NodeId, QueueId};
+
 use crate::entry::{BatchBuilder, COPIES, EntryError, EntryReader, Op, SETTLED_PURGED, SessionId};
 use crate::state::Targets;
-use crate::{EntryBuilder, Location, Message, QueueId, Replica, RunSet, Seq};
+use crate::{EntryBuilder, Message, Replica, RunSet, Seq};
 
 /// A number that a group's log keeps about moves. It is 0 until it is set.
 ///
@@ -22,7 +24,7 @@ pub enum MoveMark {
 
 impl MoveMark {
     /// The node id of the reserved sessions.
-    const NODE: u64 = u64::MAX - 1;
+    const NODE: NodeId = NodeId(u64::MAX - 1);
 
     fn session(self) -> SessionId {
         SessionId {

@@ -8,10 +8,12 @@
 //! removes nothing. The index has no sizes: an Enqueue op adds its overhead to the count, and a
 //! Settle op states the overhead that it removes.
 
+use leveret_bytes::QueueId;
+
 use crate::entry::{MESSAGE_HEADER, u32_at};
 use crate::history::{self, Event};
 use crate::ready::Hot;
-use crate::{Message, QueueId, Seq};
+use crate::{Message, Seq};
 
 /// The overhead of a message without any content. It covers the header of the op, the message's
 /// place in one queue and the padding, which take at most 55 bytes after a relocation.

@@ -27,6 +27,7 @@ mod slice;
 mod take;
 mod upcoming;
 
+use leveret_bytes::{Location, QueueId};
 use smallvec::SmallVec;
 
 pub(crate) use self::hot::{Hot, Refill, push_with};
@@ -37,7 +38,7 @@ pub(crate) use self::shed::shrink;
 pub(crate) use self::slice::{ByTime, read_run};
 use crate::dispatch::Dispatch;
 use crate::handover::Delivered;
-use crate::{Location, QueueId, RunSet, Seq, Store, StoreError};
+use crate::{RunSet, Seq, Store, StoreError};
 
 /// All ready messages of a queue, by priority level.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl Ready {
             max_level: max_priority,
             messages: 0,
             bytes: 0,
-            barrier: Location::START,
+            barrier: Location::ZERO,
             order: None,
             dispatch: None,
         }

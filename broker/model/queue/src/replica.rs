@@ -13,7 +13,7 @@ pub(crate) mod whole;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, Location, QueueId};
 
 use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
@@ -23,7 +23,7 @@ use crate::handover::Notes;
 use crate::state::{self, Keeps, Target, Targets};
 use crate::table::{QueueTable, Tracked};
 use crate::transaction::{HeldSettles, Record, TransactionId, Transactions};
-use crate::{Location, QueueId, QueueState, Run, RunSet, Seq};
+use crate::{QueueState, Run, RunSet, Seq};
 
 /// The result of applying one part of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -489,7 +489,7 @@ impl Replica {
     /// called with each run and its queue and level, and returns local runs of the same messages in
     /// order. Messages that it omits are removed.
     pub fn place(&mut self, mut find: impl FnMut(QueueId, usize, &Run) -> Vec<Run>) {
-        self.floor = Location::START;
+        self.floor = Location::ZERO;
         for (id, queue) in &mut self.queues {
             for (at, level) in queue.state.levels.iter_mut().enumerate() {
                 let mut placed = RunSet::default();

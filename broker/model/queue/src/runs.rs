@@ -16,7 +16,9 @@ use std::sync::Arc;
 
 pub use self::block::{Block, BlockFile};
 use self::older::Older;
-use crate::{Location, Seq};
+use leveret_bytes::Location;
+
+use crate::Seq;
 
 /// `count` messages with consecutive numbers, found by walking the store from `location`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -308,7 +310,7 @@ impl RunSet {
 
     /// Appends a message, or inserts it in order if it is not the last (after a relocation).
     pub fn insert(&mut self, seq: Seq, location: Location) {
-        self.insert_behind(seq, location, Location::START);
+        self.insert_behind(seq, location, Location::ZERO);
     }
 
     /// Like [`RunSet::insert`], but extends no run that begins before `barrier`, because records

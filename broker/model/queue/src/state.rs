@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, Location, QueueId};
 
 use crate::amendment::Amendments;
 use crate::delay::RETRY_TIME;
 use crate::entry::{EntryError, EntryReader, Op, OpRef, SettledRange};
 use crate::handover::Notes;
 use crate::overhead::OverheadCount;
-use crate::{Location, QueueId, RunSet, Seq, TtlHistory};
+use crate::{RunSet, Seq, TtlHistory};
 
 /// A queue's replicated state, as stored in a checkpoint. At the same index, replicas differ only
 /// in locations.
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn no_message_is_far_from_the_start_of_its_run() {
         let mut state = QueueState::fresh();
-        (1..=4096).for_each(|seq| state.keep(seq, 0, 0, Location(seq << 10), Location::START));
+        (1..=4096).for_each(|seq| state.keep(seq, 0, 0, Location(seq << 10), Location::ZERO));
         assert_eq!(state.levels[0].run_count(), 4);
     }
 }

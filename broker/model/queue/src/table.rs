@@ -8,9 +8,8 @@ use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, IterMut, ValuesMut};
 use std::ops::Deref;
 
+use leveret_bytes::QueueId;
 use rustc_hash::FxHashMap;
-
-use crate::QueueId;
 
 /// The record has this many entries more than there are queues. A reader that is further behind
 /// visits all queues, which then costs less.
@@ -231,7 +230,7 @@ mod tests {
 
     fn table_of(count: u64) -> QueueTable<(u64, u64)> {
         let mut table = QueueTable::default();
-        (0..count).for_each(|id| table.insert(id, (0, 1)));
+        (0..count).for_each(|id| table.insert(QueueId(id), (0, 1)));
         table
     }
 
@@ -239,10 +238,10 @@ mod tests {
     fn reader_visits_only_the_queues_that_changed() {
         let (mut table, mut cursor) = (table_of(1000), Cursor::default());
         assert_eq!(table.changed(&mut cursor, || 1).ids.len(), 1000);
-        table.get_mut(&7);
-        table.remove(&9);
-        table.get_unrecorded(8);
-        assert_eq!(table.changed(&mut cursor, || 1).ids, [7, 9]);
+        table.get_mut(&QueueId(7));
+        table.remove(&QueueId(9));
+        table.get_unrecorded(QueueId(8));
+        assert_eq!(table.changed(&mut cursor, || 1).ids, [7, 9].map(QueueId));
         assert_eq!(table.changed(&mut cursor, || 1), Changed::default());
         assert!(table_of(5).changed(&mut cursor, || 2).is_complete);
     }
@@ -255,7 +254,7 @@ mod tests {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            let id = (random >> 20) % 50;
+            let id = QueueId((random >> 20) % 50);
             match (random >> 40) % 5000 {
                 0 => table.values_mut().for_each(|queue| queue.1 += 1),
                 1..500 => _ = table.remove(&id),

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::{QueueId, Settle, UnackedRange};
+use leveret_bytes::QueueId;
+
+use crate::{Settle, UnackedRange};
 
 /// Length of `entries` from which it is checked for sparseness. If under 1/8 of it is unacked,
 /// those move to `stragglers`.

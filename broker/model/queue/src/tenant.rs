@@ -7,7 +7,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::{QueueId, Store};
+use leveret_bytes::QueueId;
+
+use crate::Store;
 
 /// A node's budgets and tenants. A store offers them through [`crate::UnderWay::with_budgets`].
 pub trait Budgets: Send + Sync {

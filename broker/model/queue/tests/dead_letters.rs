@@ -11,14 +11,15 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
+use leveret_bytes::QueueId;
 use leveret_queue::{
-    DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Obstacle, Overflow, QueueId, Seq,
-    Settings, Tenant, UnackedRange, UnderWay,
+    DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Obstacle, Overflow, Seq, Settings,
+    Tenant, UnackedRange, UnderWay,
 };
 
 use crate::common::{FakeLink, Node, body_of, durable, id_of, message, spec};
 
-const Q: QueueId = 1;
+const Q: QueueId = QueueId(1);
 const MIB: usize = 1 << 20;
 /// The per-queue limit on in-flight bytes.
 const QUEUE_BYTES_MAX: u64 = 8 << 20;
@@ -128,7 +129,7 @@ impl Sender {
         let letter = self.under_way.pop_front().expect("a letter");
         let (queue, seq) = (letter.queue, letter.seq);
         assert!(letter.sure);
-        let full = vec![Obstacle::Refused(7)];
+        let full = vec![Obstacle::Refused(QueueId(7))];
         let (_, effects) = self
             .node
             .call(|m, now, s, e| m.dead_stuck((queue, seq), Default::default(), full, now, s, e));
@@ -359,7 +360,7 @@ fn a_dead_letter_that_cannot_be_read_stops_the_node() {
 
 #[test]
 fn in_flight_limit_applies_across_queues() {
-    let queues = 1..11;
+    let queues = (1..11).map(QueueId);
     let mut sender = Sender::new(queues.clone(), dead_lettering());
     for id in queues.clone() {
         sender.publish(id, 0..10, MIB);
@@ -371,7 +372,7 @@ fn in_flight_limit_applies_across_queues() {
     for id in queues.clone() {
         sender.update(id, limited);
     }
-    assert_eq!(sender.ready(10), 10, "nothing of it is under way");
+    assert_eq!(sender.ready(QueueId(10)), 10, "nothing of it is under way");
     sender.settle_down();
     for id in queues {
         let of_queue = sender.arrived.iter().filter(|(queue, _)| *queue == id);
@@ -383,17 +384,22 @@ fn in_flight_limit_applies_across_queues() {
 
 #[test]
 fn tenant_sends_its_share_while_another_fills_the_in_flight_limit() {
-    let mut sender = Sender::new(1..4, dead_lettering());
+    let mut sender = Sender::new((1..4).map(QueueId), dead_lettering());
     let count = Arc::default();
     let [first, second] = [(); 2].map(|()| Arc::new(Tenant::new(&count)));
     let store = Arc::get_mut(&mut sender.node.store).unwrap();
     let budgets = crate::common::FakeBudgets {
         key_indexes_limit: u64::MAX,
-        tenants: [(1, first.clone()), (2, first), (3, second)].into(),
+        tenants: [
+            (QueueId(1), first.clone()),
+            (QueueId(2), first),
+            (QueueId(3), second),
+        ]
+        .into(),
     };
     let limits = UnderWay::new(100, QUEUE_BYTES_MAX, 80_000);
     store.under_way = limits.with_budgets(Arc::new(budgets));
-    for id in 1..4 {
+    for id in (1..4).map(QueueId) {
         sender.publish(id, 0..10, 10_000);
         sender.update(
             id,
@@ -403,7 +409,7 @@ fn tenant_sends_its_share_while_another_fills_the_in_flight_limit() {
             },
         );
     }
-    assert_eq!([1, 2, 3].map(|id| sender.ready(id)), [2, 10, 8]);
+    assert_eq!([1, 2, 3].map(|id| sender.ready(QueueId(id))), [2, 10, 8]);
     sender.settle_down();
     assert_eq!(sender.arrived.len(), 30);
 }
@@ -557,9 +563,9 @@ fn refused_dead_letter_is_retried_after_a_restart() {
 /// from a later one.
 #[test]
 fn refused_dead_letter_is_not_fetched_among_hundreds_of_queues() {
-    const LAST: QueueId = 300;
-    let mut sender = Sender::new(1..=LAST, at_least_once());
-    for id in 1..=LAST {
+    const LAST: QueueId = QueueId(300);
+    let mut sender = Sender::new((1..=LAST.0).map(QueueId), at_least_once());
+    for id in (1..=LAST.0).map(QueueId) {
         sender.publish(id, 0..1, 8);
     }
     let (link, now) = (FakeLink::new(usize::MAX >> 8), sender.node.now);

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_queue::entry::{EntryReader, Op, SETTLED_ACKED, SeqReturn, SettledRange};
 use leveret_queue::{
-    EntryBuf, EntryBuilder, EntryError, Location, Machine, Message, NewMessage, NoStore,
-    QueueState, RunSet, Settings, checkpoint, fuzzing,
+    EntryBuf, EntryBuilder, EntryError, Machine, Message, NewMessage, NoStore, QueueState, RunSet,
+    Settings, checkpoint, fuzzing,
 };
 use proptest::prelude::*;
 
@@ -33,35 +34,35 @@ fn shared(bytes: &[u8]) -> Arc<EntryBuf> {
 
 fn enqueue() -> EntryBuilder {
     let mut builder = EntryBuilder::default();
-    builder.enqueue(&[0x0a0b, 3], &MESSAGE, true);
+    builder.enqueue(&[QueueId(0x0a0b), QueueId(3)], &MESSAGE, true);
     builder
 }
 
 fn settle() -> EntryBuilder {
     let mut builder = EntryBuilder::default();
-    builder.settle(5, SETTLED_ACKED, 9, 100);
-    builder.settle(5, SETTLED_ACKED, 10, 1);
-    builder.settle(5, SETTLED_ACKED, 12, 2);
-    builder.settle(5, 4, 13, 3);
+    builder.settle(QueueId(5), SETTLED_ACKED, 9, 100);
+    builder.settle(QueueId(5), SETTLED_ACKED, 10, 1);
+    builder.settle(QueueId(5), SETTLED_ACKED, 12, 2);
+    builder.settle(QueueId(5), 4, 13, 3);
     builder
 }
 
 fn returned() -> EntryBuilder {
     let mut builder = EntryBuilder::default();
-    builder.returned(6, &[(1, 2), (0x0101_0101_0101, 3)]);
+    builder.returned(QueueId(6), &[(1, 2), (0x0101_0101_0101, 3)]);
     builder
 }
 
 fn deliver() -> EntryBuilder {
     let mut builder = EntryBuilder::default();
-    builder.deliver(5, 0x0102);
+    builder.deliver(QueueId(5), 0x0102);
     builder
 }
 
 fn ttl() -> EntryBuilder {
     let mut builder = EntryBuilder::default();
-    builder.ttl(5, 9, Some(0x0102));
-    builder.ttl(5, 10, None);
+    builder.ttl(QueueId(5), 9, Some(0x0102));
+    builder.ttl(QueueId(5), 10, None);
     builder
 }
 
@@ -70,7 +71,10 @@ fn relocated() -> EntryBuilder {
     let reader = EntryReader::new(&entry).expect("good");
     let op = reader.ops().next().expect("one").expect("good");
     let mut builder = EntryBuilder::default();
-    builder.relocated(&[(3, 77), (8, 0x0102)], &reader.message(&op));
+    builder.relocated(
+        &[(QueueId(3), 77), (QueueId(8), 0x0102)],
+        &reader.message(&op),
+    );
     builder
 }
 
@@ -131,8 +135,11 @@ fn the_bytes_of_each_op_are_frozen() {
 fn frozen_bytes_decode() {
     let entry = shared(&unhex(ENQUEUE));
     let reader = EntryReader::new(&entry).expect("good");
-    assert_eq!(reader.queues().collect::<Vec<_>>(), [(0x0a0b, 0), (3, 0)]);
-    assert_eq!(reader.slot_of(3), Some((1, 0)));
+    assert_eq!(
+        reader.queues().collect::<Vec<_>>(),
+        [(QueueId(0x0a0b), 0), (QueueId(3), 0)]
+    );
+    assert_eq!(reader.slot_of(QueueId(3)), Some((1, 0)));
     let op = reader.ops().next().expect("one").expect("good");
     assert_eq!(
         (op.op, op.slots().collect::<Vec<_>>()),
@@ -203,7 +210,7 @@ fn a_long_expiration_is_kept_in_seconds() {
         expiration_ms: Some(0x1_0000_0001),
         ..MESSAGE
     };
-    builder.enqueue(&[1], &long, false);
+    builder.enqueue(&[QueueId(1)], &long, false);
     let entry = builder.finish(None);
     // Flags 7, and 4294968 seconds.
     assert_eq!((entry[17], &entry[36..40]), (7, &[0x38, 0x89, 0x41, 0][..]));
@@ -228,14 +235,14 @@ fn is_the_message(message: &Message) {
 /// A refusing queue stays in the entry as a `REFUSED` slot.
 #[test]
 fn a_refused_slot_is_not_read() {
-    let mut machine = Machine::new(0);
+    let mut machine = Machine::new(GroupId(0));
     let full = Settings {
         max_length: Some(0),
         overflow: leveret_queue::Overflow::RejectPublish,
         ..Settings::default()
     };
-    machine.create(0x0a0b, full, 0);
-    machine.create(3, Settings::default(), 0);
+    machine.create(QueueId(0x0a0b), full, 0);
+    machine.create(QueueId(3), Settings::default(), 0);
     let mut builder = enqueue();
     let outcome = machine.admit(&mut builder, 0, &NoStore, &mut Default::default());
     assert_eq!(outcome.refused, [0]);
@@ -244,7 +251,10 @@ fn a_refused_slot_is_not_read() {
     assert_eq!(reader.refused(), [0]);
     let op = reader.ops().next().expect("one").expect("good");
     assert_eq!(op.slots().collect::<Vec<_>>(), [1]);
-    assert_eq!(reader.queues().collect::<Vec<_>>(), [(0x0a0b, 1), (3, 1)]);
+    assert_eq!(
+        reader.queues().collect::<Vec<_>>(),
+        [(QueueId(0x0a0b), 1), (QueueId(3), 1)]
+    );
     is_the_message(&reader.message(&op));
 }
 
@@ -304,7 +314,7 @@ fn every_truncation_is_an_error_and_no_flipped_byte_panics() {
     }
 }
 
-fn restored() -> Vec<(u64, QueueState)> {
+fn restored() -> Vec<(QueueId, QueueState)> {
     let mut level = RunSet::default();
     for seq in [1u64, 2, 3, 7, 8] {
         level.insert(seq, Location(seq * 100));
@@ -317,7 +327,7 @@ fn restored() -> Vec<(u64, QueueState)> {
         returns: [(2, 1), (8, 4)].into(),
         ..QueueState::default()
     };
-    vec![(5, state), (6, QueueState::default())]
+    vec![(QueueId(5), state), (QueueId(6), QueueState::default())]
 }
 
 /// The checkpoint of [`restored`] in version 1.
@@ -360,13 +370,13 @@ fn a_compact_checkpoint_has_these_bytes_and_survives_damage() {
 /// logged yet.
 #[test]
 fn a_checkpoint_has_the_ttls_of_messages() {
-    let mut machine = Machine::new(0);
+    let mut machine = Machine::new(GroupId(0));
     let short = Settings {
         durable: true,
         message_ttl_ms: Some(0x0102),
         ..Settings::default()
     };
-    machine.create(5, short, 0);
+    machine.create(QueueId(5), short, 0);
     let state = machine.snapshot();
     let plain = unhex(
         "01000000 01000000
@@ -401,8 +411,8 @@ fn replay_refuses_notes_with_an_unknown_tag() {
     // The op's flag for notes, and a record with tag 255 and no body.
     bytes[17] = 1;
     bytes[40] = 255;
-    let mut machine = Machine::new(0);
-    machine.create(5, Settings::default(), 0);
+    let mut machine = Machine::new(GroupId(0));
+    machine.create(QueueId(5), Settings::default(), 0);
     assert!(machine.replay(&shared(&bytes), Location(0)).is_err());
     fuzzing::entry(&bytes);
 }
@@ -410,8 +420,8 @@ fn replay_refuses_notes_with_an_unknown_tag() {
 #[test]
 fn dead_letter_mark_accounts_for_each_message_with_its_number() {
     let mut builder = EntryBuilder::default();
-    builder.enqueue(&[1, 2], &MESSAGE, true);
-    builder.returned(1, &[(7, (1 << 31) | 1)]);
+    builder.enqueue(&[1, 2].map(QueueId), &MESSAGE, true);
+    builder.returned(QueueId(1), &[(7, (1 << 31) | 1)]);
     let mut bytes = builder.finish(None).to_vec();
     // The entry restores states, and both rows of its table give queue 1 the number 7.
     bytes[1] = 32;
@@ -538,20 +548,20 @@ proptest! {
                         priority: *priority,
                         time_ms: 5,
                     };
-                    builder.enqueue(queues, &message, *persistent);
+                    builder.enqueue(&Vec::from_iter(queues.iter().copied().map(QueueId)), &message, *persistent);
                 }
                 AnyOp::Settle(queue, reason, ranges) => {
                     for (first, count, bytes) in ranges {
-                        builder.settle_range(*queue, *reason, *first, *count, *bytes);
+                        builder.settle_range(QueueId(*queue), *reason, *first, *count, *bytes);
                     }
                 }
-                AnyOp::Return(queue, seqs) => builder.returned(*queue, seqs),
+                AnyOp::Return(queue, seqs) => builder.returned(QueueId(*queue), seqs),
             }
         }
         let entry = builder.finish(None);
         fuzzing::entry(&entry);
         let reader = EntryReader::new(&entry).map_err(|e| TestCaseError::fail(e.to_string()))?;
-        let table: Vec<u64> = reader.queues().map(|(id, _)| id).collect();
+        let table: Vec<u64> = reader.queues().map(|(id, _)| id.0).collect();
         let id = |slot: u16| table[usize::from(slot)];
         // Adjacent ranges are merged, so compare all settles together.
         let (mut wanted, mut wanted_bytes) = (Vec::new(), 0);

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use leveret_bytes::QueueId;
 use leveret_queue::dispatch::{Rate, Rules};
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, EntryBuilder, NewMessage, QueueId, QueueRef, Retry, Seq, Settings,
-    Settle, Shed, Tenant, UnackedRange,
+    ConsumerSlot, ConsumerSpec, EntryBuilder, NewMessage, QueueRef, Retry, Seq, Settings, Settle,
+    Shed, Tenant, UnackedRange,
 };
 
 use crate::common::rng::Rng;
 use crate::common::{FakeLink, Node, by_routing_key, durable, message, spec};
 
-const Q: QueueId = 5;
+const Q: QueueId = QueueId(5);
 
 struct Keyed {
     node: Node,

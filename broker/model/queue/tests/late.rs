@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use leveret_queue::{ConsumerSlot, ConsumerSpec, QueueId, Seq, Settings, Settle, UnackedRange};
+use leveret_bytes::QueueId;
+use leveret_queue::{ConsumerSlot, ConsumerSpec, Seq, Settings, Settle, UnackedRange};
 
 use crate::common::{FakeLink, Node, durable, message, spec};
 
-const Q: QueueId = 1;
+const Q: QueueId = QueueId(1);
 const TIMEOUT_MS: u64 = 60_000;
 
 /// A queue with five messages. Consumer 0 holds the first two, and has the highest priority.

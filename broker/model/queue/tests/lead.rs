@@ -6,17 +6,21 @@ mod waiting;
 
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, Location, NodeId, QueueId};
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
-    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Limiter, Location, Machine,
-    NewMessage, Overflow, QueueId, Replica, Seq, SessionId, Settings, Settle, SettleCause,
-    SettledRange, Standing, Start, Waiter,
+    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Limiter, Machine, NewMessage,
+    Overflow, Replica, Seq, SessionId, Settings, Settle, SettleCause, SettledRange, Standing,
+    Start, Waiter,
 };
 
 use crate::common::{FakeLink, FakeStore, body_of, id_of, limited, message, spec};
 
-const Q: QueueId = 5;
-const SESSION: SessionId = SessionId { node: 1, boot: 1 };
+const Q: QueueId = QueueId(5);
+const SESSION: SessionId = SessionId {
+    node: NodeId(1),
+    boot: 1,
+};
 
 /// A group with one queue, whose entries are committed at once.
 struct Group {
@@ -31,7 +35,7 @@ struct Group {
 impl Group {
     fn new(settings: Settings) -> Self {
         let replica = Replica::new();
-        let machine = Machine::lead(300, &replica, [(Q, settings)], Location::START, 0);
+        let machine = Machine::lead(GroupId(300), &replica, [(Q, settings)], Location::ZERO, 0);
         let mut group = Group {
             replica,
             machine,
@@ -72,7 +76,7 @@ impl Group {
     fn commit_counted(&mut self, batch: BatchBuilder, gauge: Option<Arc<MemoryGauge>>) -> Effects {
         let payload = batch.finish(gauge);
         let (at, _) = self.store.append(&payload);
-        let applied = self.replica.apply(&payload, at, Location::START);
+        let applied = self.replica.apply(&payload, at, Location::ZERO);
         let applied = applied.expect("good");
         let (result, effects) = self.call(|m, now, s, e| m.apply_batch(&applied, at, now, s, e));
         result.expect("good");
@@ -122,7 +126,7 @@ impl Group {
     fn next_leader(&mut self) {
         let end = self.store.end();
         let queues = [(Q, self.settings)];
-        let next = Machine::lead(300, &self.replica, queues, end, self.now);
+        let next = Machine::lead(GroupId(300), &self.replica, queues, end, self.now);
         std::mem::replace(&mut self.machine, next).step_down();
     }
 
@@ -236,13 +240,17 @@ fn a_message_does_not_pin_its_batch() {
 fn a_new_leader_reads_little_of_each_backlog() {
     const QUEUES: u64 = 400;
     const EACH: u64 = 10;
-    let queues = || (1..=QUEUES).map(|id| (id, Settings::default()));
+    let queues = || (1..=QUEUES).map(|id| (QueueId(id), Settings::default()));
     let (mut replica, store) = (Replica::new(), FakeStore::default());
-    let mut machine = Machine::lead(300, &replica, queues(), Location::START, 0);
+    let mut machine = Machine::lead(GroupId(300), &replica, queues(), Location::ZERO, 0);
     for number in 0..QUEUES * EACH {
         let mut effects = Effects::default();
         let mut builder = EntryBuilder::default();
-        builder.enqueue(&[number / EACH + 1], &message(&[b"12345678"]), false);
+        builder.enqueue(
+            &[QueueId(number / EACH + 1)],
+            &message(&[b"12345678"]),
+            false,
+        );
         machine.admit(&mut builder, 0, &store, &mut effects);
         let mut batch = BatchBuilder::default();
         for (queue, levels) in effects.created {
@@ -251,10 +259,10 @@ fn a_new_leader_reads_little_of_each_backlog() {
         batch.entry(SESSION, number + 1, &builder.finish(None));
         let payload = batch.finish(None);
         let (at, _) = store.append(&payload);
-        let applied = replica.apply(&payload, at, Location::START);
+        let applied = replica.apply(&payload, at, Location::ZERO);
         applied.expect("good");
     }
-    let mut machine = Machine::lead(300, &replica, queues(), store.end(), 0);
+    let mut machine = Machine::lead(GroupId(300), &replica, queues(), store.end(), 0);
     let mut effects = Effects::default();
     let walked = || store.walked.load(std::sync::atomic::Ordering::SeqCst);
     machine.go(0, &store, &mut effects);
@@ -264,7 +272,7 @@ fn a_new_leader_reads_little_of_each_backlog() {
     assert_eq!((walked(), machine.next_timer_ms()), (QUEUES, None));
     for id in [1, QUEUES] {
         for seq in 1..=EACH {
-            let got = machine.get(id, None, 1, &store, &mut effects);
+            let got = machine.get(QueueId(id), None, 1, &store, &mut effects);
             assert_eq!(got.map(|got| got.seq), Some(seq));
         }
     }
@@ -641,15 +649,18 @@ fn reclaiming_interleaved_messages_scans_few_records() {
 fn admission_reports_unknown_queues() {
     let mut group = Group::new(Settings::default());
     let mut builder = EntryBuilder::default();
-    builder.enqueue(&[Q, 77], &message(&[b"12345678"]), false);
+    builder.enqueue(&[Q, QueueId(77)], &message(&[b"12345678"]), false);
     let (outcome, effects) = group.call(|m, now, s, e| m.admit(&mut builder, now, s, e));
-    assert_eq!(outcome.unknown, [77]);
+    assert_eq!(outcome.unknown, [QueueId(77)]);
     assert_eq!(effects.created, [(Q, 0)]);
-    group.machine.create(77, Settings::default(), 0);
+    group.machine.create(QueueId(77), Settings::default(), 0);
     let mut builder = EntryBuilder::default();
-    builder.enqueue(&[Q, 77], &message(&[b"12345678"]), false);
+    builder.enqueue(&[Q, QueueId(77)], &message(&[b"12345678"]), false);
     let (outcome, effects) = group.call(|m, now, s, e| m.admit(&mut builder, now, s, e));
-    assert_eq!((outcome.unknown.len(), effects.created), (0, vec![(77, 0)]));
+    assert_eq!(
+        (outcome.unknown.len(), effects.created),
+        (0, vec![(QueueId(77), 0)])
+    );
 }
 
 // ------------------------------------------------------ consumer status across leader changes
@@ -757,7 +768,7 @@ fn auto_delete_queue_is_deleted_when_its_consumer_and_leader_both_die() {
     };
     let mut group = Group::new(settings);
     group.next_leader();
-    assert_eq!(group.go().unused, [0; 0], "nobody has used it");
+    assert_eq!(group.go().unused, [], "nobody has used it");
     assert!(note(&mut group));
     assert!(!note(&mut group), "it is known");
     group.consume(spec(&FakeLink::new(1 << 20), 1));
@@ -881,7 +892,7 @@ fn limiter_grants_slots_up_to_its_limit_then_registers_a_waiter() {
     let mut group = Group::new(Settings::default());
     let consumer = group.consume(spec(&FakeLink::new(1 << 20), 1));
     let waiter = Waiter {
-        group: 300,
+        group: GroupId(300),
         queue: Q,
         consumer,
     };
@@ -1173,7 +1184,7 @@ fn next_leader_retries_a_refused_dead_letter() {
         cause: SettleCause::Failed,
     };
     group.call(|m, now, s, e| m.settle_ranges(Q, Some(slot), &[item], Settle::Drop, now, s, e));
-    let full = vec![leveret_queue::Obstacle::Refused(7)];
+    let full = vec![leveret_queue::Obstacle::Refused(QueueId(7))];
     group.call(|m, now, s, e| m.dead_stuck((Q, 2), Default::default(), full, now, s, e));
     for _ in 0..2 {
         link.take();

@@ -7,9 +7,10 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use common::{FakeLink, Node, durable, id_of, message, spec};
+use leveret_bytes::{GroupId, Location, NodeId, QueueId};
 use leveret_queue::{
-    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Location, Machine, NoStore,
-    Replica, SessionId, Settings, Store, StoreError, Stored, UnackedRange,
+    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Machine, NoStore, Replica,
+    SessionId, Settings, Store, StoreError, Stored, UnackedRange,
 };
 
 thread_local! {
@@ -39,7 +40,7 @@ fn heap() -> i64 {
     HEAP.get()
 }
 
-const Q: u64 = 1;
+const Q: QueueId = QueueId(1);
 
 fn node(settings: Settings) -> Node {
     let mut node = Node::default();
@@ -64,9 +65,9 @@ fn range(slot: ConsumerSlot, first: u64, count: u32) -> UnackedRange {
 #[test]
 fn an_idle_queue_is_small() {
     let idle = |settings: Settings| {
-        let mut machine = Machine::new(0);
+        let mut machine = Machine::new(GroupId(0));
         let before = heap();
-        for id in 0..1792 {
+        for id in (0..1792).map(QueueId) {
             machine.create(id, settings, 0);
         }
         let bytes = (heap() - before) / 1792;
@@ -93,7 +94,7 @@ struct Elsewhere;
 impl Store for Elsewhere {
     fn read(
         &self,
-        _: u64,
+        _: QueueId,
         _: u64,
         _: u32,
         _: Location,
@@ -103,7 +104,12 @@ impl Store for Elsewhere {
         Err(StoreError("nothing is read here".into()))
     }
 
-    fn page_out(&self, _: u64, _: u64, _: &leveret_queue::Message) -> Result<Location, StoreError> {
+    fn page_out(
+        &self,
+        _: QueueId,
+        _: u64,
+        _: &leveret_queue::Message,
+    ) -> Result<Location, StoreError> {
         Err(StoreError("nothing is paged here".into()))
     }
 
@@ -115,7 +121,7 @@ impl Store for Elsewhere {
 /// A backlog of a million messages: past the head in memory it costs runs only.
 #[test]
 fn a_deep_backlog_costs_runs() {
-    let mut machine = Machine::new(0);
+    let mut machine = Machine::new(GroupId(0));
     machine.create(Q, durable(), 0);
     let before = heap();
     let mut at = 0u64;
@@ -146,7 +152,7 @@ fn key_index_takes_32_bytes_a_message_and_150_a_key() {
         let store = common::FakeStore::default();
         store.tight.store(true, std::sync::atomic::Ordering::SeqCst);
         *store.rules.lock().unwrap() = common::by_routing_key(|it| it.concurrency = Some(1));
-        let (mut machine, mut effects) = (Machine::new(0), Effects::default());
+        let (mut machine, mut effects) = (Machine::new(GroupId(0)), Effects::default());
         machine.create(Q, durable(), 0);
         machine.run(Q, 0, &store, &mut effects);
         let before = heap();
@@ -191,15 +197,18 @@ fn interleave(machine: &mut Machine, replica: &mut Replica, queues: u64, turns: 
     for turn in 0..turns {
         let mut builder = EntryBuilder::default();
         for id in 0..queues {
-            builder.enqueue(&[id], &message(&[b"m"]), true);
+            builder.enqueue(&[QueueId(id)], &message(&[b"m"]), true);
         }
         let mut effects = Effects::default();
         machine.admit(&mut builder, 0, &Elsewhere, &mut effects);
         let mut batch = BatchBuilder::default();
-        let session = SessionId { node: 1, boot: 1 };
+        let session = SessionId {
+            node: NodeId(1),
+            boot: 1,
+        };
         batch.entry(session, turn + 1, &builder.finish(None));
         let at = Location(((turn / 256) << 32) | ((turn % 256) << 18));
-        let applied = replica.apply(&batch.finish(None), at, Location::START);
+        let applied = replica.apply(&batch.finish(None), at, Location::ZERO);
         let applied = applied.expect("a good batch");
         let led = machine.apply_batch(&applied, at, 0, &Elsewhere, &mut effects);
         assert_eq!((led, effects.failure), (Ok(()), None));
@@ -211,13 +220,13 @@ fn interleaved_backlogs_cost_a_leader_and_its_replica_under_8_bytes_a_message() 
     const QUEUES: u64 = 10;
     const TURNS: u64 = 3000;
     let mut replica = Replica::new();
-    (0..QUEUES).for_each(|id| replica.create(id, 0));
-    let settings = (0..QUEUES).map(|id| (id, durable()));
-    let mut machine = Machine::lead(0, &replica, settings, Location::START, 0);
+    (0..QUEUES).for_each(|id| replica.create(QueueId(id), 0));
+    let settings = (0..QUEUES).map(|id| (QueueId(id), durable()));
+    let mut machine = Machine::lead(GroupId(0), &replica, settings, Location::ZERO, 0);
     let before = heap();
     interleave(&mut machine, &mut replica, QUEUES, TURNS);
-    machine.unpin(&mut (0..QUEUES).collect());
-    machine.share_index(&replica, &mut (0..QUEUES).collect());
+    machine.unpin(&mut (0..QUEUES).map(QueueId).collect());
+    machine.share_index(&replica, &mut (0..QUEUES).map(QueueId).collect());
     let tenths = (heap() - before) * 10 / (QUEUES * TURNS) as i64;
     assert!(tenths < 55, "{tenths} tenths of a byte for each message");
     assert_eq!(machine.check(), Ok(()));

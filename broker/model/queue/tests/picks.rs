@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 
+use leveret_bytes::QueueId;
 use leveret_queue::account::Reason;
 use leveret_queue::listing::Pick;
 use leveret_queue::{NewMessage, Seq, Settings};
 
 use crate::common::{Node, body_of, durable, id_of, message};
 
-const QUEUE: u64 = 1;
+const QUEUE: QueueId = QueueId(1);
 const LEASE_MS: u64 = 1000;
 
 /// The ids and picks of all waiting messages, from many short listings.

@@ -5,23 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location, NodeId, QueueId};
 use leveret_queue::entry::{EntryReader, SETTLED_ACKED, batch};
 use leveret_queue::{
-    BatchBuilder, Effects, EntryBuf, EntryBuilder, EntryError, Location, Machine, NewMessage,
-    Outcome, Overflow, Part, PartOutcome, QueueId, QueueState, Replica, RunSet, Seq, SessionId,
-    Settings, Store, fuzzing,
+    BatchBuilder, Effects, EntryBuf, EntryBuilder, EntryError, Machine, NewMessage, Outcome,
+    Overflow, Part, PartOutcome, QueueState, Replica, RunSet, Seq, SessionId, Settings, Store,
+    fuzzing,
 };
 
 use crate::common::barriers::Barriers;
 use crate::common::rng::{Rng, seeds};
 use crate::common::{FakeStore, body_of, id_of, message};
 
-const Q: QueueId = 5;
+const Q: QueueId = QueueId(5);
 const ONE: SessionId = SessionId {
-    node: 1,
+    node: NodeId(1),
     boot: 0x0102_0304,
 };
-const TWO: SessionId = SessionId { node: 2, boot: 9 };
+const TWO: SessionId = SessionId {
+    node: NodeId(2),
+    boot: 9,
+};
 
 fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();
@@ -94,12 +98,12 @@ const BATCH: &str = "
 
 fn batch() -> BatchBuilder {
     let mut batch = BatchBuilder::default();
-    batch.create(5, 7);
+    batch.create(QueueId(5), 7);
     batch.entry(ONE, 3, &EntryBuilder::default().finish(None));
     batch.forget(TWO);
     batch.own(EntryBuilder::default());
-    batch.remove(6);
-    batch.used(5);
+    batch.remove(QueueId(6));
+    batch.used(QueueId(5));
     batch
 }
 
@@ -115,7 +119,7 @@ fn begin_resumes_an_unknown_session_and_ignores_a_known_one() {
     };
     let mut replica = created();
     let apply = |replica: &mut Replica, batch: &Bytes| {
-        let applied = replica.apply(batch, Location(8), Location::START);
+        let applied = replica.apply(batch, Location(8), Location::ZERO);
         applied.expect("good").parts.pop().expect("one part").1
     };
     let late = part(ONE, 8, &numbered(1, 0..1));
@@ -145,7 +149,7 @@ fn deletion_mark_is_in_digest_and_checkpoint() {
     let mut digests = vec![created().digest()];
     for is_empty in [true, false] {
         let mut replica = created();
-        let applied = replica.apply(&says(is_empty), Location(8), Location::START);
+        let applied = replica.apply(&says(is_empty), Location(8), Location::ZERO);
         applied.expect("good");
         let again = Replica::decode(&replica.encode()).expect("good");
         assert_eq!(again.leaving().next(), Some((Q, is_empty)));
@@ -161,12 +165,17 @@ fn deletion_mark_is_in_digest_and_checkpoint() {
 #[test]
 fn sequence_numbers_are_not_reused_across_generations() {
     let first = 1 << 40 | 1;
-    let settings = || [(Q, Settings::default()), (Q + 1, Settings::default())];
-    let mut machine = Machine::lead(512, &created(), settings(), Location::START, 0);
+    let settings = || {
+        [
+            (Q, Settings::default()),
+            (QueueId(Q.0 + 1), Settings::default()),
+        ]
+    };
+    let mut machine = Machine::lead(GroupId(512), &created(), settings(), Location::ZERO, 0);
     machine.number_from(first);
     machine.number_from(1);
     let mut entry = EntryBuilder::default();
-    entry.enqueue(&[Q, Q + 1], &message(&[]), false);
+    entry.enqueue(&[Q, QueueId(Q.0 + 1)], &message(&[]), false);
     machine.admit(
         &mut entry,
         0,
@@ -176,7 +185,7 @@ fn sequence_numbers_are_not_reused_across_generations() {
     let entry = EntryBuf::shared(entry.finish(None).to_bytes());
     let reader = EntryReader::new(&entry).expect("good");
     let numbers: Vec<_> = reader.queues().collect();
-    assert_eq!(numbers, [(Q, first), (Q + 1, first)]);
+    assert_eq!(numbers, [(Q, first), (QueueId(Q.0 + 1), first)]);
 }
 
 #[test]
@@ -188,7 +197,7 @@ fn the_bytes_of_a_batch_are_frozen() {
         parts[..],
         [
             Part::Create {
-                queue: 5,
+                queue: QueueId(5),
                 max_priority: 7
             },
             Part::Entry {
@@ -197,8 +206,8 @@ fn the_bytes_of_a_batch_are_frozen() {
                 ..
             },
             Part::Forget(TWO),
-            Part::Remove(6),
-            Part::Used(5),
+            Part::Remove(QueueId(6)),
+            Part::Used(QueueId(5)),
         ]
     ));
 }
@@ -267,14 +276,14 @@ fn two_messages() -> Replica {
     let mut replica = created();
     let payload = part(ONE, 1, &numbered(1, 0..2));
     replica
-        .apply(&payload, Location(0x320), Location::START)
+        .apply(&payload, Location(0x320), Location::ZERO)
         .expect("good");
     let mut returned = EntryBuilder::default();
     returned.returned(Q, &[(2, 4), (9, 1)]);
     let mut batch = BatchBuilder::default();
     batch.own(returned);
     replica
-        .apply(&batch.finish(None), Location(0x400), Location::START)
+        .apply(&batch.finish(None), Location(0x400), Location::ZERO)
         .expect("good");
     replica
 }
@@ -317,7 +326,13 @@ fn message_that_a_checkpoint_lists_in_two_levels_is_restored_once() {
     };
     let mut replica = Replica::new();
     replica.adopt(Q, 0, state);
-    let machine = Machine::lead(0, &replica, [(Q, Settings::default())], Location(9), 0);
+    let machine = Machine::lead(
+        GroupId(0),
+        &replica,
+        [(Q, Settings::default())],
+        Location(9),
+        0,
+    );
     assert_eq!(machine.queue(Q).expect("created").depth().ready, 15);
 }
 
@@ -331,7 +346,7 @@ fn checkpoint_is_readable_while_a_large_queue_is_being_copied() {
     // The entry has the first message of a queue of 5 GiB.
     let copy = EntryBuf::shared(copy.finish(|_| 5 << 30));
     let mut replica = created();
-    let applied = replica.apply(&part(ONE, 1, &copy), Location(8), Location::START);
+    let applied = replica.apply(&part(ONE, 1, &copy), Location(8), Location::ZERO);
     applied.expect("good");
     let restored = Replica::decode(&replica.encode()).expect("a readable checkpoint");
     assert_eq!(live(&restored, Q), [1]);
@@ -388,7 +403,7 @@ fn parts_apply_once_and_in_order() {
     let mut replica = created();
     let apply = |replica: &mut Replica, session, number, first: Seq| {
         let payload = part(session, number, &numbered(first, 0..1));
-        let applied = replica.apply(&payload, Location(first * 100), Location::START);
+        let applied = replica.apply(&payload, Location(first * 100), Location::ZERO);
         let applied = applied.expect("good");
         (applied.parts[0].1, applied.has_gap())
     };
@@ -421,7 +436,7 @@ fn parts_apply_once_and_in_order() {
     // A forgotten session leaves no state.
     let mut batch = BatchBuilder::default();
     batch.forget(ONE);
-    let forgot = replica.apply(&batch.finish(None), Location(900), Location::START);
+    let forgot = replica.apply(&batch.finish(None), Location(900), Location::ZERO);
     assert_eq!(forgot.map(|a| a.parts.len()), Ok(1));
     assert_eq!(replica.sessions().collect::<Vec<_>>(), [(TWO, 1)]);
 }
@@ -433,7 +448,7 @@ fn numbers_of_skipped_parts_are_used_up() {
     for (number, first) in [(1, 1), (1, 2), (5, 4)] {
         let payload = part(ONE, number, &numbered(first, 0..2));
         replica
-            .apply(&payload, Location(first), Location::START)
+            .apply(&payload, Location(first), Location::ZERO)
             .expect("good");
     }
     assert_eq!(live(&replica, Q), [1, 2]);
@@ -448,7 +463,7 @@ fn unknown_and_removed_queues_are_skipped_deterministically() {
     batch.create(Q, 2);
     batch.entry(ONE, 2, &numbered(3, 2..4));
     replica
-        .apply(&batch.finish(None), Location(8), Location::START)
+        .apply(&batch.finish(None), Location(8), Location::ZERO)
         .expect("good");
     assert_eq!(live(&replica, Q), [3, 4]);
     assert_eq!(replica.max_priority(Q), Some(2));
@@ -456,7 +471,7 @@ fn unknown_and_removed_queues_are_skipped_deterministically() {
     batch.remove(Q);
     batch.entry(ONE, 3, &numbered(5, 4..6));
     replica
-        .apply(&batch.finish(None), Location(9), Location::START)
+        .apply(&batch.finish(None), Location(9), Location::ZERO)
         .expect("good");
     assert!(replica.queue(Q).is_none());
     assert_eq!(replica.last_number(ONE), 3);
@@ -468,7 +483,7 @@ fn unknown_and_removed_queues_are_skipped_deterministically() {
 fn drained(replica: &Replica, store: &FakeStore, settings: Settings) -> Vec<(Seq, u64)> {
     let mut effects = Effects::default();
     let queues = replica.queues().map(|(id, _)| (id, settings));
-    let mut machine = Machine::lead(300, replica, queues, store.end(), 0);
+    let mut machine = Machine::lead(GroupId(300), replica, queues, store.end(), 0);
     assert!(machine.get(Q, None, 0, store, &mut effects).is_none());
     machine.go(0, store, &mut effects);
     let mut found = Vec::new();
@@ -617,7 +632,7 @@ fn the_leaders_machine_does_not_extend_runs_over_truncated_entries() {
     let mut effects = Effects::default();
     let queues = [(Q, Settings::default())];
     let end = mirror.store.end();
-    let mut machine = Machine::lead(300, &mirror.replica, queues, end, 0);
+    let mut machine = Machine::lead(GroupId(300), &mirror.replica, queues, end, 0);
     let payload = part(ONE, 2, &numbered(2, 1..2));
     let at = mirror.append(&payload);
     let barrier = mirror.barriers.before(at);
@@ -662,7 +677,7 @@ fn admitted_messages_count_for_limits_before_they_are_applied() {
         };
         let store = FakeStore::default();
         let mut replica = Replica::new();
-        let mut machine = Machine::lead(300, &replica, [(Q, settings)], store.end(), 0);
+        let mut machine = Machine::lead(GroupId(300), &replica, [(Q, settings)], store.end(), 0);
         machine.go(0, &store, &mut Effects::default());
         let mut flying = Vec::new();
         for (number, ids) in [(1u64, 0..3), (2, 3..6), (3, 6..8)] {
@@ -684,7 +699,7 @@ fn admitted_messages_count_for_limits_before_they_are_applied() {
         }
         for payload in flying {
             let (at, _) = store.append(&payload);
-            let applied = replica.apply(&payload, at, Location::START).expect("good");
+            let applied = replica.apply(&payload, at, Location::ZERO).expect("good");
             machine
                 .apply_batch(&applied, at, 0, &store, &mut Effects::default())
                 .expect("good");
@@ -736,7 +751,7 @@ fn random_stream(seed: u64) -> Result<(), String> {
     let mut waiting: Vec<Vec<(Location, Bytes)>> = vec![Vec::new(); 3];
     let mut next_id = 0;
     // Ids are not used again.
-    let mut ids: [QueueId; 4] = [1, 2, 3, 4];
+    let mut ids: [QueueId; 4] = [1, 2, 3, 4].map(QueueId);
     for _ in 0..rng.below(25) + 1 {
         let mut batch = BatchBuilder::default();
         for _ in 0..rng.below(4) + 1 {
@@ -755,7 +770,7 @@ fn random_stream(seed: u64) -> Result<(), String> {
                 2 if rng.once_in(3) => {
                     batch.remove(queue);
                     naive.remove(&queue);
-                    ids[place] += 4;
+                    ids[place].0 += 4;
                 }
                 3 if rng.once_in(3) => {
                     let session = [ONE, TWO][rng.below(2)];
@@ -816,7 +831,10 @@ fn random_stream(seed: u64) -> Result<(), String> {
                 }
             }
             if rng.once_in(3) {
-                mirror.append(&entry_of(&[(77, 1, 0)], &[(77, 1)].into()));
+                mirror.append(&entry_of(
+                    &[(QueueId(77), 1, 0)],
+                    &[(QueueId(77), 1)].into(),
+                ));
             }
             waiting.push((mirror.append(&payload), payload.clone()));
             // Some replicas lag.
@@ -888,7 +906,7 @@ fn compare(mirror: &Mirror, naive: &BTreeMap<QueueId, Naive>) -> Result<(), Stri
         ..Settings::default()
     };
     let queues = ids.iter().map(|id| (*id, settings));
-    let mut machine = Machine::lead(300, replica, queues, mirror.store.end(), 0);
+    let mut machine = Machine::lead(GroupId(300), replica, queues, mirror.store.end(), 0);
     machine.go(0, &mirror.store, &mut effects);
     for (id, q) in naive {
         let state = replica.queue(*id).ok_or("gone")?;

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use leveret_bytes::{Location, QueueId};
 use leveret_queue::{
-    ConsumerSpec, DeadLetter, DeadReason, Effects, EntryBuilder, Limiter, Location, NewMessage,
-    NoStore, Overflow, RunSet, Settings, Settle, Shed, UnackedRange,
+    ConsumerSpec, DeadLetter, DeadReason, Effects, EntryBuilder, Limiter, NewMessage, NoStore,
+    Overflow, RunSet, Settings, Settle, Shed, UnackedRange,
 };
 
 use crate::common;
 use crate::common::{FakeLink, Node, body_of, durable, holder, id_of, limited, message, spec};
 
-const Q: u64 = 1;
+const Q: QueueId = QueueId(1);
 
 fn node(settings: Settings) -> Node {
     let mut node = Node::default();
@@ -288,16 +289,16 @@ fn dead_letters_are_settled_once() {
 #[test]
 fn removed_queue_frees_its_shared_prefetch_slots() {
     let mut node = node(Settings::default());
-    node.create(2, Settings::default());
+    node.create(QueueId(2), Settings::default());
     let link = FakeLink::new(1 << 20);
     let limiter = Arc::new(Limiter::new(1));
     attach(&mut node, limited(spec(&link, 1), &limiter));
     node.publish_ids(Q, 0..1, false);
     let slot = node
         .machine
-        .consume(2, limited(spec(&link, 2), &limiter), 0);
+        .consume(QueueId(2), limited(spec(&link, 2), &limiter), 0);
     assert!(slot.is_some());
-    node.publish_ids(2, 1..2, false);
+    node.publish_ids(QueueId(2), 1..2, false);
     assert_eq!(ids(&link), [0], "the window is full");
     let removed = node.machine.remove(Q, &NoStore).expect("there");
     assert_eq!(removed.wakes.len(), 1, "the other consumer can go on");
@@ -822,9 +823,9 @@ fn settles_of_very_many_queues_are_not_mixed_up() {
     };
     let count = 70_000u64;
     for id in 1..=count {
-        node.create(id, ttl);
+        node.create(QueueId(id), ttl);
     }
-    let all: Vec<u64> = (1..=count).collect();
+    let all: Vec<QueueId> = (1..=count).map(QueueId).collect();
     let publish = |node: &mut Node| {
         for chunk in all.chunks(10_000) {
             let body = body_of(1, 8);
@@ -916,7 +917,7 @@ fn expiry_in_many_queues_releases_the_lock() {
         ..Settings::default()
     };
     let mut node = Node::default();
-    let queues: Vec<u64> = (1..=50).collect();
+    let queues: Vec<QueueId> = (1..=50).map(QueueId).collect();
     for id in &queues {
         node.create(*id, short);
     }
@@ -1085,7 +1086,7 @@ fn get_skips_mass_expired_messages_in_slices() {
 #[test]
 fn unpin_scans_messages_in_slices() {
     let mut node = Node::default();
-    let mut queues: Vec<u64> = (1..=10).collect();
+    let mut queues: Vec<QueueId> = (1..=10).map(QueueId).collect();
     for id in &queues {
         node.create(*id, Settings::default());
     }

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_bytes::{Location, QueueId};
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, NewMessage, QueueId, Seq, Settings, Settle, Start, UnackedRange,
+    ConsumerSlot, ConsumerSpec, NewMessage, Seq, Settings, Settle, Start, UnackedRange,
 };
 
 use crate::common::rng::{Rng, seeds};
 use crate::common::{FakeLink, Node, body_of, durable, id_of, message, spec};
 
-const S: QueueId = 3;
+const S: QueueId = QueueId(3);
 
 fn stream() -> Settings {
     Settings {
@@ -567,7 +568,7 @@ fn retention_spares_messages_whose_consumers_wait_for_the_fsync() {
         });
         let link = FakeLink::new(1 << 20);
         reader(&mut node, &link, Start::Next, 1000);
-        node.durable_end = Some(leveret_queue::Location::START);
+        node.durable_end = Some(Location::ZERO);
         node.publish_ids(S, 1..101, true);
         assert_eq!((ready(&node), got(&link)), (100, vec![]));
         // The messages leave the cache, and become durable.

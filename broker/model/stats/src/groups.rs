@@ -2,13 +2,14 @@
 
 use std::fmt;
 
+use leveret_bytes::GroupId;
 use serde::Serialize;
 
 /// A Raft group as the answering node sees it, whether it has a replica of the group or not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct GroupCondition {
     /// The group's id; 0 is the metadata group.
-    pub group: u32,
+    pub group: GroupId,
     /// The replicas that a placed group's queues ask for. `None` for any other group.
     pub replicas_asked: Option<u8>,
     /// The number of its queues.

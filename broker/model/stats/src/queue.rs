@@ -1,5 +1,6 @@
 //! The report of a queue, and the selection of its parts.
 
+use leveret_bytes::QueueId;
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ pub enum QueueSelection<'a> {
     All,
     /// At least the queues with these ids. While they all have a leader, the cost does not grow
     /// with the number of the others.
-    Page(&'a [u64]),
+    Page(&'a [QueueId]),
     /// One queue.
     One(&'a QueueInfo),
 }
@@ -45,7 +46,7 @@ impl QueueParts {
 
 /// Reports by queue id. A report is boxed because the map's spare slots would double the memory of
 /// a listing.
-pub type ReportsByQueue = FxHashMap<u64, Box<QueueReport>>;
+pub type ReportsByQueue = FxHashMap<QueueId, Box<QueueReport>>;
 
 /// The statistics of a queue, from its leader.
 ///
@@ -55,7 +56,7 @@ pub type ReportsByQueue = FxHashMap<u64, Box<QueueReport>>;
 pub struct QueueReport {
     /// The queue's id.
     #[serde(skip_serializing_if = "is_default")]
-    pub id: u64,
+    pub id: QueueId,
     /// Messages ready for delivery.
     #[serde(skip_serializing_if = "is_default")]
     pub ready: u64,

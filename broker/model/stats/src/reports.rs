@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_topology::OwnerId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -43,7 +44,7 @@ pub enum Channels {
     /// The channels that published to the exchange with this virtual host and name.
     ToExchange(String, String),
     /// The channels that consume from, or received a message from, the queue with this id.
-    FromQueue(u64),
+    FromQueue(QueueId),
 }
 
 /// Selects exchanges for a report.
@@ -54,7 +55,7 @@ pub enum Exchanges {
     /// The exchange with this virtual host and name.
     Named(String, String),
     /// The exchanges that routed to the queue with this id, with the counter for that queue only.
-    ToQueue(u64),
+    ToQueue(QueueId),
 }
 
 /// The nodes that host a queue.
@@ -134,7 +135,7 @@ pub struct ChannelReport {
     #[serde(default, rename = "exchanges")]
     pub publishes: Vec<(String, Numbers)>,
     /// Delivery counters per queue: id, name and counters.
-    pub deliveries: Vec<(u64, String, Numbers)>,
+    pub deliveries: Vec<(QueueId, String, Numbers)>,
     /// When the channel last moved a message, in milliseconds since 1970, if it is idle.
     #[serde(default, skip_serializing_if = "is_default")]
     pub idle_since_ms: Option<u64>,
@@ -197,7 +198,7 @@ pub struct ConsumerReport {
     /// The consumer tag.
     pub tag: String,
     /// The id of its queue.
-    pub queue_id: u64,
+    pub queue_id: QueueId,
     /// The name of its queue.
     pub queue: String,
     /// Whether deliveries must be acknowledged.
@@ -227,7 +228,7 @@ pub struct ExchangeReport {
     /// Messages routed onward, counted once per destination queue.
     pub outgoing: Counted,
     /// `outgoing` per queue id.
-    pub queues: Vec<(u64, Counted)>,
+    pub queues: Vec<(QueueId, Counted)>,
 }
 
 /// The traffic of a virtual host on one node, over both open and closed connections.
@@ -272,7 +273,7 @@ pub struct AlarmReport {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct GroupReport {
     /// The group's id; 0 is the metadata group.
-    pub group: u32,
+    pub group: GroupId,
     /// The leader, if one is known.
     pub leader: Option<String>,
     /// Whether this member is the leader.

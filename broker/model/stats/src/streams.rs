@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use leveret_bytes::QueueId;
 use leveret_topology::{Name, OwnerId};
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +27,7 @@ pub struct StreamEndpoint {
     /// The stream's name.
     pub stream: Name,
     /// The stream's queue id.
-    pub stream_id: u64,
+    pub stream_id: QueueId,
 }
 
 /// A declared publisher. A sub-entry batch counts as one message.

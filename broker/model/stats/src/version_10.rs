@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
+use leveret_bytes::QueueId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -136,7 +137,7 @@ pub struct SentQueue {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Counts {
-    id: u64,
+    id: QueueId,
     ready: u64,
     unacked: u64,
     ready_bytes: u64,

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use serde_json::{Map, Value};
 
 use crate::access::{TopicPermissions, User, UserPermissions};
 use crate::limits::VhostLimits;
 use crate::model::{
-    Binding, Destination, ExchangeInfo, Name, OwnerId, QueueId, QueueInfo, QueueType, Resource,
+    Binding, Destination, ExchangeInfo, Name, OwnerId, QueueInfo, QueueType, Resource,
 };
 use crate::policy::{Policy, merged_definition};
 use crate::refusal::Refusal;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, QueueId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -14,7 +15,7 @@ use crate::access::{TopicPermissions, User, UserPermissions};
 use crate::limits::VhostLimits;
 use crate::model::{
     Arguments, Binding, Destination, ExchangeInfo, ExchangeType, ForgottenNode, Formed, Marks,
-    Name, NodeInfo, OwnerId, PluginRecord, QueueId, QueueInfo, QueueType,
+    Name, NodeInfo, OwnerId, PluginRecord, QueueInfo, QueueType,
 };
 use crate::outcome::Outcome;
 use crate::placement::GroupTable;
@@ -50,7 +51,7 @@ struct Snapshot {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     forgotten: Vec<ForgottenNode>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    formed: BTreeMap<u32, Formed>,
+    formed: BTreeMap<GroupId, Formed>,
     #[serde(default, skip_serializing_if = "GroupTable::is_empty")]
     placement: GroupTable,
 }
@@ -117,7 +118,7 @@ struct QueueRecord {
     auto_delete: bool,
     #[serde(default)]
     exclusive_owner: Option<OwnerId>,
-    group: u32,
+    group: GroupId,
     /// See [`VHost::kept_priority`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     max_priority: Option<u8>,

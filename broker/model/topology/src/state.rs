@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde_json::Value;
 
@@ -19,7 +20,7 @@ use crate::incoming::Incoming;
 use crate::limits::VhostLimits;
 use crate::model::{
     Author, Binding, BindingId, Destination, EffectiveQueueSettings, ExchangeInfo, ForgottenNode,
-    Formed, Name, NodeInfo, OwnerId, QueueId, QueueInfo, QueueType,
+    Formed, Name, NodeInfo, OwnerId, QueueInfo, QueueType,
 };
 use crate::outcome::{BindingChange, Outcome};
 use crate::policy::PolicySet;
@@ -32,11 +33,11 @@ pub struct Topology {
     pub(crate) users: BTreeMap<Name, User>,
     pub(crate) global_parameters: BTreeMap<Name, Value>,
     /// The cluster's nodes, by id. Empty on a standalone node.
-    pub(crate) nodes: BTreeMap<u64, NodeInfo>,
+    pub(crate) nodes: BTreeMap<NodeId, NodeInfo>,
     /// Removed nodes, by id.
-    pub(crate) forgotten: BTreeMap<u64, ForgottenNode>,
+    pub(crate) forgotten: BTreeMap<NodeId, ForgottenNode>,
     /// Recreated groups, by id.
-    pub(crate) formed: BTreeMap<u32, Formed>,
+    pub(crate) formed: BTreeMap<GroupId, Formed>,
     /// The groups that have their own members.
     pub(crate) table: crate::placement::GroupTable,
     /// The queues of all vhosts, by id.

@@ -7,9 +7,8 @@ use std::ops::Range;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION, exit};
-use leveret_queue::QueueId;
 use leveret_topology::{ChangeBinding, Command};
 use serde::{Deserialize, Serialize};
 

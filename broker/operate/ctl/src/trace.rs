@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_trace::timeline::{NodeEvent, NodeEvents, QueueName, Timeline};
 use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
 use serde::Deserialize;

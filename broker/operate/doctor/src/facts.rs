@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_calls::ServiceTrouble;
 use leveret_topology::{AccessChange, Name};
 use serde::{Deserialize, Serialize};
@@ -62,7 +63,7 @@ pub struct Facts {
     /// The damage that each node that answered has found.
     pub damage: Vec<Damage>,
     /// The placed groups, by id. Every node has a replica of any other group.
-    pub groups: BTreeMap<u32, Group>,
+    pub groups: BTreeMap<GroupId, Group>,
     /// The number of different zones that the nodes are in.
     pub zones: usize,
     /// The federation links that have failed.
@@ -72,21 +73,21 @@ pub struct Facts {
     pub unverified_links: Vec<(String, String, String)>,
     /// By queue id: the number of committed transactions whose messages the queue has not stored
     /// yet, and the seconds for which the oldest has waited.
-    pub waiting_transactions: BTreeMap<u64, (u64, u64)>,
+    pub waiting_transactions: BTreeMap<QueueId, (u64, u64)>,
     /// The users whose access changes, until the upgrade is finalized.
     pub access_changes: Vec<AccessChange>,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
-    pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
+    pub stuck_dead_letters: BTreeMap<QueueId, (u64, String)>,
     /// The queues of the MQTT sessions whose clients are away.
-    pub absent_session_queues: BTreeSet<u64>,
+    pub absent_session_queues: BTreeSet<QueueId>,
     /// The queues whose stuck letters release 0.7.0 drops, until the upgrade is finalized.
-    pub will_keep: BTreeSet<u64>,
+    pub will_keep: BTreeSet<QueueId>,
     /// The keys that failing messages block, by queue id.
-    pub failing_keys: BTreeMap<u64, FailingKey>,
+    pub failing_keys: BTreeMap<QueueId, FailingKey>,
     /// By queue id: the keys in a full index, and the messages that it lacks.
-    pub full_key_indexes: BTreeMap<u64, (u64, u64)>,
+    pub full_key_indexes: BTreeMap<QueueId, (u64, u64)>,
     /// By queue id: the lower of `delivery-rate` and `key-delivery-rate`.
-    pub delivery_rates: BTreeMap<u64, f64>,
+    pub delivery_rates: BTreeMap<QueueId, f64>,
     /// How each node that answered serves its clients, by node name.
     pub services: BTreeMap<String, Service>,
     /// The limits of virtual hosts and users.
@@ -96,9 +97,9 @@ pub struct Facts {
     /// The policies, by tier, virtual host and name.
     pub policies: BTreeMap<(Tier, String, String), Policy>,
     /// The queues that reject publishes at a length limit, with the name of their regular policy.
-    pub rejecting_queues: BTreeMap<u64, Option<String>>,
+    pub rejecting_queues: BTreeMap<QueueId, Option<String>>,
     /// The queues whose deliveries an operator has paused.
-    pub paused_queues: BTreeSet<u64>,
+    pub paused_queues: BTreeSet<QueueId>,
     /// The virtual host, name and error of each shovel that has failed.
     pub failed_shovels: Vec<(String, String, String)>,
     /// The virtual host, name, reason and waiting messages of each shovel that is blocked.
@@ -118,21 +119,21 @@ pub struct Facts {
     /// The misspelled arguments of queues and exchanges.
     pub unknown_arguments: Vec<UnknownArgument>,
     /// The queues that have any symptom.
-    pub symptoms: BTreeMap<u64, Symptoms>,
+    pub symptoms: BTreeMap<QueueId, Symptoms>,
     /// The queues whose dead-letter exchange exists.
-    pub dead_lettering_queues: BTreeSet<u64>,
+    pub dead_lettering_queues: BTreeSet<QueueId>,
     /// The queues with a single active consumer.
-    pub single_consumer_queues: BTreeSet<u64>,
+    pub single_consumer_queues: BTreeSet<QueueId>,
     /// The topics of oslo.messaging's RPC servers, by virtual host.
     pub rpc_topics: BTreeMap<String, BTreeSet<String>>,
     /// The busiest publisher of each queue that grows, is full or discards messages.
-    pub top_publishers: BTreeMap<u64, TopPublisher>,
+    pub top_publishers: BTreeMap<QueueId, TopPublisher>,
     /// The queues that have other replicas than they ask for, and are not about to move.
-    pub misplaced_queues: BTreeSet<u64>,
+    pub misplaced_queues: BTreeSet<QueueId>,
     /// Those of them that a move would leave with fewer replicas.
-    pub oversized_queues: BTreeSet<u64>,
+    pub oversized_queues: BTreeSet<QueueId>,
     /// The queues whose move was aborted, with the reason.
-    pub move_obstacles: BTreeMap<u64, String>,
+    pub move_obstacles: BTreeMap<QueueId, String>,
 }
 
 /// A federation link that has failed.
@@ -312,9 +313,9 @@ pub enum WeakCookie {
 #[derive(Debug, Clone, Default)]
 pub struct Queue {
     /// The queue's id.
-    pub id: u64,
+    pub id: QueueId,
     /// The id of its group.
-    pub group: u32,
+    pub group: GroupId,
     /// The virtual host.
     pub vhost: String,
     /// The queue's name.
@@ -423,7 +424,7 @@ pub struct Channel {
     /// The messages that it acknowledged within the window.
     pub acked: u64,
     /// The ids of the queues that it received messages from.
-    pub queues: Vec<u64>,
+    pub queues: Vec<QueueId>,
 }
 
 /// The publishes of a virtual host that reached no queue.

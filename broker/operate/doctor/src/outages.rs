@@ -2,6 +2,7 @@
 //!
 //! `tests/http/test_doctor_outages.py` brings the main ones about on real nodes.
 
+use leveret_bytes::QueueId;
 use leveret_calls::{Client, ServiceTrouble};
 
 use crate::Severity::{Notice, Serious};
@@ -63,7 +64,7 @@ impl Cloud {
         let known = queues.iter().position(|known| known.name == queue.name);
         let at = known.unwrap_or(queues.len());
         queues.resize_with(queues.len().max(at + 1), Queue::default);
-        queue.id = at as u64;
+        queue.id = QueueId(at as u64);
         queues[at] = queue;
         &mut queues[at]
     }
@@ -74,7 +75,7 @@ impl Cloud {
     }
 
     fn abandon(&mut self, name: &str, ready: [u64; 3], unused_ms: u64) -> &mut Queue {
-        let id = self.set(queue(name, ready, 0)).id as usize;
+        let id = (self.set(queue(name, ready, 0)).id).0 as usize;
         self.symptoms(name).unused_ms = Some(unused_ms);
         self.facts.queues[id].consumers = 0;
         &mut self.facts.queues[id]

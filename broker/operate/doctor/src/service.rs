@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::QueueId;
 use serde::{Deserialize, Serialize};
 
 /// A wait or a run of refusals is serious from this length on. A failover is much shorter.
@@ -21,7 +22,7 @@ pub struct Service {
     /// Whether it has more of them.
     pub is_truncated: bool,
     /// By queue id: its open connections that have polled the queue with basic.get.
-    pub pollers: BTreeMap<u64, u32>,
+    pub pollers: BTreeMap<QueueId, u32>,
     /// The virtual host and the name of the exchanges at which messages were unroutable within the
     /// window, with the numbers of the dropped and the returned ones.
     pub unroutable: Vec<(String, String, [u64; 2])>,
@@ -116,9 +117,9 @@ pub struct SessionFacts {
     /// The milliseconds for which it has waited for its node without progress, and for what.
     pub wait: Option<(u64, String)>,
     /// The queues of which it acknowledged nothing in the window, with the older messages it holds.
-    pub held: Vec<(u64, u64)>,
+    pub held: Vec<(QueueId, u64)>,
     /// The queues of its consumers, if deliveries wait to be written to it.
-    pub unsent: BTreeSet<u64>,
+    pub unsent: BTreeSet<QueueId>,
     /// Whether closing it can delete a queue, or lose automatically acknowledged messages.
     pub closing_discards: bool,
 }

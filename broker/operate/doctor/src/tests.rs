@@ -1,5 +1,9 @@
 //! Each test changes one thing in a busy, healthy cluster.
 
+use leveret_bytes::GroupId;
+
+use leveret_bytes::QueueId;
+
 use crate::Severity::{Notice, Serious, Warning};
 use crate::facts::*;
 use crate::rank::LISTED_MAX;
@@ -47,7 +51,7 @@ pub(crate) fn queue(name: &str, ready: [u64; 3], flow: u64) -> Queue {
         ..Sample::default()
     });
     Queue {
-        id: 1,
+        id: QueueId(1),
         vhost: "/".to_owned(),
         name: name.to_owned(),
         has_leader: true,
@@ -84,7 +88,7 @@ fn healthy() -> Facts {
             unacked: 10,
             delivered: 10_000,
             acked: 10_000,
-            queues: vec![1],
+            queues: vec![QueueId(1)],
         }],
         ..Connection::default()
     };
@@ -253,7 +257,7 @@ fn existing_operator_policy_keeps_its_keys_and_no_limit_rejects() {
     ] {
         assert!(text.contains(part), "{text}");
     }
-    facts.rejecting_queues.insert(1, None);
+    facts.rejecting_queues.insert(QueueId(1), None);
     assert!(
         diagnose(facts, &Scope::ALL).findings[0]
             .last_resort
@@ -843,8 +847,8 @@ fn names_cannot_forge_lines_or_control_the_terminal() {
 /// Adds two nodes, and places the queue on the first three.
 fn place(facts: &mut Facts) -> &mut Group {
     facts.nodes.extend(["d@h", "e@h"].map(node));
-    facts.queues[0].group = 288;
-    facts.groups.entry(288).or_insert(Group {
+    facts.queues[0].group = GroupId(288);
+    facts.groups.entry(GroupId(288)).or_insert(Group {
         replicas_asked: 3,
         voters: ["a@h", "b@h", "c@h"].map(str::to_owned).into(),
         ..Group::default()

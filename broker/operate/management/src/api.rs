@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use leveret_bytes::GroupId;
 use leveret_config::Config;
 use leveret_net::WorkTracker;
 use leveret_stats::{INTERVAL_MS, QueueParts, QueueSelection, ReportsByQueue};
@@ -59,7 +60,7 @@ pub struct Api {
     pub(crate) listings: Permits,
     pub(crate) seats: Seats,
     /// The highest term that a scrape has seen of each group, including removed ones.
-    pub(crate) terms: Mutex<BTreeMap<u32, u64>>,
+    pub(crate) terms: Mutex<BTreeMap<GroupId, u64>>,
     /// The node's start time in seconds since 1970, from its first scrape on.
     pub(crate) started_s: std::sync::OnceLock<u64>,
 }
@@ -156,11 +157,7 @@ impl Api {
         let seen = Samples::look(self, self.queues.changes(cursors));
         let mut deleted = self.samples().find_unreported(&seen);
         let topology = self.metadata.topology();
-        deleted.retain(|id| {
-            topology
-                .queue_by_id(leveret_topology::QueueId(*id))
-                .is_none()
-        });
+        deleted.retain(|id| topology.queue_by_id(*id).is_none());
         drop(topology);
         self.samples().take(seen, &deleted);
     }

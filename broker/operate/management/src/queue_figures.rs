@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_stats::{MessageStats, QueueReport};
 use serde::{Deserialize, Serialize};
 
 /// How far the changes of each group have been read. Only a group's leader interprets its value.
-pub type Cursors = BTreeMap<u32, (u64, u64)>;
+pub type Cursors = BTreeMap<GroupId, (u64, u64)>;
 
 /// A queue's message counters, and its ready and unacknowledged messages.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -31,5 +32,5 @@ pub struct GroupChanges {
     /// The group has no other queues.
     pub is_complete: bool,
     /// The figures of each queue, or `None` if it has left the group.
-    pub queues: Vec<(u64, Option<SampledFigures>)>,
+    pub queues: Vec<(QueueId, Option<SampledFigures>)>,
 }

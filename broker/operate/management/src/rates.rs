@@ -9,6 +9,7 @@ mod queues;
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_stats::{
     Churn, Counted, DAY_SAMPLES_MAX, GroupReport, INTERVAL_MS, MessageStats, NodeReport, Numbers,
     Range, Ranges, Series, Window,
@@ -189,7 +190,7 @@ fn details<const N: usize>(series: Option<&Series<N>>, at: usize, range: Option<
 #[derive(Debug)]
 pub struct Seen {
     now_ms: u64,
-    groups: BTreeMap<u32, GroupChanges>,
+    groups: BTreeMap<GroupId, GroupChanges>,
     nodes: Vec<NodeReport>,
 }
 
@@ -221,7 +222,7 @@ pub struct Past {
     /// The time of the sampling; `None` if the history does not reach back that far.
     pub at_ms: Option<u64>,
     /// The queues whose history reaches back that far, by id.
-    pub queues: FxHashMap<u64, QueueSample>,
+    pub queues: FxHashMap<QueueId, QueueSample>,
     /// The replication lag of each node, by name.
     pub entries_behind: FxHashMap<String, u64>,
 }
@@ -292,7 +293,7 @@ impl Samples {
     }
 
     /// Takes a statistics snapshot. This may be slow, so hold no lock meanwhile.
-    pub(crate) fn look(api: &Api, groups: BTreeMap<u32, GroupChanges>) -> Seen {
+    pub(crate) fn look(api: &Api, groups: BTreeMap<GroupId, GroupChanges>) -> Seen {
         api.traffic.sample();
         Seen {
             now_ms: api.node.now_ms(),
@@ -302,12 +303,12 @@ impl Samples {
     }
 
     /// Precedes [`Samples::take`]. Returns the queues that no leader reports any more.
-    pub(crate) fn find_unreported(&mut self, seen: &Seen) -> Vec<u64> {
+    pub(crate) fn find_unreported(&mut self, seen: &Seen) -> Vec<QueueId> {
         self.queues.find_unreported(&seen.groups)
     }
 
     /// Records a snapshot. An unreported queue keeps its last values, unless it is `deleted`.
-    pub fn take(&mut self, seen: Seen, deleted: &[u64]) {
+    pub fn take(&mut self, seen: Seen, deleted: &[QueueId]) {
         let Seen {
             now_ms,
             groups,
@@ -337,12 +338,12 @@ impl Samples {
     }
 
     /// A queue's samples.
-    pub fn queue(&mut self, id: u64) -> Option<&Messages> {
+    pub fn queue(&mut self, id: QueueId) -> Option<&Messages> {
         self.queues.current(id)
     }
 
     /// A queue's last reported values, and the time of that report.
-    pub(crate) fn last_reported(&self, id: u64) -> Option<(QueueSample, u64)> {
+    pub(crate) fn last_reported(&self, id: QueueId) -> Option<(QueueSample, u64)> {
         self.queues.last_reported(id)
     }
 
@@ -368,7 +369,7 @@ impl Samples {
     }
 
     /// The summed samples of these queues.
-    pub fn queues(&mut self, ids: &[u64], ranges: Ranges) -> Messages {
+    pub fn queues(&mut self, ids: &[QueueId], ranges: Ranges) -> Messages {
         let series = self.queues.current_of(ids);
         let ranges = [ranges.messages, ranges.lengths];
         Series::sum(series, ranges.into_iter().flatten())
@@ -481,7 +482,7 @@ mod tests {
     use crate::queue_figures::SampledFigures;
 
     /// A sampling of one group, with the length of each queue that has not left it.
-    fn changes(step: u64, is_complete: bool, lengths: &[(u64, Option<u64>)]) -> Seen {
+    fn changes(step: u64, is_complete: bool, lengths: &[(QueueId, Option<u64>)]) -> Seen {
         let figures = |ready| SampledFigures([0; STATS], ready, 0);
         let queues = lengths
             .iter()
@@ -490,7 +491,7 @@ mod tests {
         Seen {
             now_ms: step * INTERVAL_MS,
             groups: [(
-                1,
+                GroupId(1),
                 GroupChanges {
                     cursor: (1, step),
                     is_complete,
@@ -504,14 +505,14 @@ mod tests {
 
     /// A sampling of queues `0..declared`. `ready` gives the length of those that are reported.
     fn seen(step: u64, declared: u64, ready: impl Fn(u64) -> Option<u64>) -> (Seen, u64) {
-        let lengths = Vec::from_iter((0..declared).map(|id| (id, ready(id))));
+        let lengths = Vec::from_iter((0..declared).map(|id| (QueueId(id), ready(id))));
         (changes(step, true, &lengths), declared)
     }
 
     impl Samples {
         fn record(&mut self, (seen, declared): (Seen, u64)) {
             let mut deleted = self.find_unreported(&seen);
-            deleted.retain(|id| *id >= declared);
+            deleted.retain(|id| *id >= QueueId(declared));
             self.take(seen, &deleted);
         }
     }
@@ -530,15 +531,16 @@ mod tests {
             complete.record(seen(step, declared, |id| Some(length(id, step))));
             let changed = (0..declared)
                 .filter(|id| step == 100 || length(*id, step) != length(*id, step - 1));
-            let mut lengths = Vec::from_iter(changed.map(|id| (id, Some(length(id, step)))));
-            lengths.push((declared, None));
+            let mut lengths =
+                Vec::from_iter(changed.map(|id| (QueueId(id), Some(length(id, step)))));
+            lengths.push((QueueId(declared), None));
             partial.record((changes(step, step == 100, &lengths), declared));
             let [expected, found] = [&mut complete, &mut partial].map(|samples| {
-                let of_queue = samples.queue(step).unwrap().details(STATS, range);
+                let of_queue = samples.queue(QueueId(step)).unwrap().details(STATS, range);
                 (
                     of_queue,
                     samples.messages.details(STATS, range),
-                    samples.last_reported(8).unwrap().1,
+                    samples.last_reported(QueueId(8)).unwrap().1,
                 )
             });
             assert_eq!(found, expected, "step {step}");
@@ -550,13 +552,13 @@ mod tests {
         let mut samples = Samples::default();
         samples.record(seen(1, 2, |id| (id == 0).then_some(5)));
         samples.record(seen(2, 2, |_| None));
-        let (last, reported_ms) = samples.last_reported(0).unwrap();
+        let (last, reported_ms) = samples.last_reported(QueueId(0)).unwrap();
         assert_eq!((last.ready, reported_ms), (5, INTERVAL_MS));
-        assert!(samples.last_reported(1).is_none());
+        assert!(samples.last_reported(QueueId(1)).is_none());
         assert_eq!(QueueSample::of(samples.messages.all_at(u64::MAX)).ready, 5);
         // A deleted queue is forgotten.
         samples.record(seen(3, 0, |_| None));
-        assert!(samples.last_reported(0).is_none());
+        assert!(samples.last_reported(QueueId(0)).is_none());
     }
 
     #[test]
@@ -567,7 +569,13 @@ mod tests {
         }
         let past = samples.past(10_000);
         assert_eq!(past.at_ms, Some(102 * INTERVAL_MS));
-        assert_eq!((past.queues[&0].ready, past.queues[&1].ready), (102, 0));
+        assert_eq!(
+            (
+                past.queues[&QueueId(0)].ready,
+                past.queues[&QueueId(1)].ready
+            ),
+            (102, 0)
+        );
         let past = samples.past(30_000);
         assert!(past.at_ms.is_none() && past.queues.is_empty());
     }

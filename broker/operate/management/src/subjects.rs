@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use leveret_calls::{Metrics, Summary};
 use leveret_config::Config;
 use leveret_stats::{
@@ -154,7 +155,7 @@ pub trait LocalNode: Send + Sync {
     fn lacks_descriptors(&self) -> bool;
     /// Why this node cannot stop, and the groups that need it, where `None` stands for all. It may
     /// wait for the peers.
-    fn stop_obstacle(&self) -> Option<(String, Option<BTreeSet<u32>>)>;
+    fn stop_obstacle(&self) -> Option<(String, Option<BTreeSet<GroupId>>)>;
 }
 
 /// The nodes and Raft groups of the cluster.
@@ -162,7 +163,7 @@ pub trait Cluster: Send + Sync {
     /// The names of all nodes of the cluster, this one among them.
     fn member_names(&self) -> Vec<String>;
     /// Whether the node with this id is currently reachable.
-    fn is_reachable(&self, node: u64) -> bool;
+    fn is_reachable(&self, node: NodeId) -> bool;
     /// Reports of all nodes. The report of an unresponsive node has only its name.
     fn nodes(&self) -> Vec<NodeReport>;
     /// Like [`Self::nodes`], with each node's disk counters, and with its settings if `is_full`.
@@ -199,11 +200,11 @@ pub trait Queues: Send + Sync {
     /// A queue's leader and replicas.
     fn place(&self, queue: &QueueInfo) -> Place;
     /// The totals of each queue with a `message-key` that this node leads.
-    fn key_totals(&self) -> FxHashMap<u64, KeyTotals>;
+    fn key_totals(&self) -> FxHashMap<QueueId, KeyTotals>;
     /// The changes of each group whose leader responds.
-    fn changes(&self, cursors: Cursors) -> BTreeMap<u32, GroupChanges>;
+    fn changes(&self, cursors: Cursors) -> BTreeMap<GroupId, GroupChanges>;
     /// A queue's waits and publishers on all nodes.
-    fn activity(&self, id: u64) -> QueueActivity;
+    fn activity(&self, id: QueueId) -> QueueActivity;
 }
 
 /// The messages in queues, and what became of the others.
@@ -218,7 +219,7 @@ pub trait Messages: Send + Sync {
     /// The total of this node's message accounts.
     fn own_account(&self) -> AccountReport;
     /// This node's message accounts by queue id.
-    fn own_queue_accounts(&self) -> FxHashMap<u64, AccountReport>;
+    fn own_queue_accounts(&self) -> FxHashMap<QueueId, AccountReport>;
     /// The deduplication keys of a virtual host's queues.
     fn dedup_reports(&self, vhost: &str) -> Vec<DedupReport>;
     /// The deduplication totals of this node.
@@ -278,9 +279,9 @@ pub trait Traffic: Send + Sync {
     /// This node's counters since its start.
     fn totals(&self) -> NodeTotals;
     /// The waits of the queues that this node leads and that have delivered a message.
-    fn own_waits(&self) -> Vec<(u64, WaitReport)>;
+    fn own_waits(&self) -> Vec<(QueueId, WaitReport)>;
     /// The queue, the name and the messages of each queue's busiest users on this node.
-    fn own_users(&self) -> Vec<(u64, Name, u64)>;
+    fn own_users(&self) -> Vec<(QueueId, Name, u64)>;
 }
 
 /// Shovels and federation links.

@@ -3,8 +3,8 @@
 //! Such a queue counts with its last sampled length, and the reply gives that figure's age. A
 //! total that drops to 0 would look like data loss.
 
+use leveret_bytes::QueueId;
 use leveret_stats::{Range, ReportsByQueue};
-use leveret_topology::QueueId;
 use serde_json::{Map, Value, json};
 
 use crate::call::Call;
@@ -24,7 +24,7 @@ pub(crate) struct Totals {
 impl Totals {
     /// Adds up the queues with these ids, which the caller read before it fetched `reports`. Takes
     /// the locks of the topology and of the samples, so the caller must hold neither.
-    pub(crate) fn of(call: &Call, ids: &[u64], reports: &ReportsByQueue) -> Totals {
+    pub(crate) fn of(call: &Call, ids: &[QueueId], reports: &ReportsByQueue) -> Totals {
         let (mut ready, mut unacked, mut missing) = (0, 0, Vec::new());
         for id in ids {
             match reports.get(id) {
@@ -35,7 +35,7 @@ impl Totals {
         let (mut oldest_ms, mut is_known) = (None::<u64>, true);
         if !missing.is_empty() {
             let topology = call.topology();
-            missing.retain(|id| topology.queue_by_id(QueueId(*id)).is_some());
+            missing.retain(|id| topology.queue_by_id(*id).is_some());
             drop(topology);
             let samples = call.api.samples();
             for id in &missing {

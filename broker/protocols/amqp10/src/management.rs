@@ -5,11 +5,11 @@ use leveret_amqp10_codec::Value::{self, Encoded, Null};
 use leveret_amqp10_codec::descriptor::{AMQP_VALUE, APPLICATION_PROPERTIES, DATA, PROPERTIES};
 use leveret_amqp10_codec::encode::{self, STRING};
 use leveret_amqp10_codec::message::table::{put_table, text, to_table};
+use leveret_bytes::Location;
 use leveret_node::session::{
     BindingSpec, Channels, ClientSession, DeclaredQueue, ExchangeSpec, Fault, FaultCause,
     QueueSpec, SessionChannel,
 };
-use leveret_storage::Location;
 use leveret_topology::{Destination, Name, RefusalCause, setting};
 use sha2::{Digest, Sha256};
 

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::QueueId;
+
 /// The token of a message that all of its queues have, or that cannot come again.
 pub(crate) const ROUTED: u64 = 0;
 /// The token of a refused message of a clean version 3 session. Its resends are ignored, since the
@@ -21,7 +23,7 @@ pub(crate) struct Progress {
     /// The broker's packet ids that await PUBREC or PUBCOMP, with their sequence numbers.
     pub sent: BTreeMap<u16, u64>,
     /// The id of the queue to which the sequence numbers belong.
-    queue: u64,
+    queue: QueueId,
     /// The first and last sequence numbers of ranges that the client has. The queue may bring them
     /// back, because its acks commit separately.
     settled: Vec<[u64; 2]>,
@@ -33,7 +35,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Returns `true` if the sequence numbers were those of another queue.
-    pub fn follow_queue(&mut self, queue: u64) -> bool {
+    pub fn follow_queue(&mut self, queue: QueueId) -> bool {
         let is_other = std::mem::replace(&mut self.queue, queue) != queue;
         if is_other {
             (self.settled, self.last_exact) = (Vec::new(), 0);
@@ -75,7 +77,7 @@ impl Progress {
     /// The queue, the lengths of `received` and `sent`, and then the pairs of both and of `settled`.
     pub fn encode(&self) -> Vec<u64> {
         let mut words = vec![
-            self.queue,
+            self.queue.0,
             self.received.len() as u64,
             self.sent.len() as u64,
         ];
@@ -107,7 +109,7 @@ impl Progress {
         Progress {
             received,
             sent,
-            queue: *queue,
+            queue: QueueId(*queue),
             last_exact: settled.last().map_or(0, |[_, last]| *last),
             settled,
             is_changed: false,

@@ -3,7 +3,6 @@
 use leveret_ctl::protocol::{Output, Request};
 use leveret_node::Node;
 use leveret_stats::AccountReport;
-use leveret_topology::QueueId;
 use serde_json::json;
 
 use super::{Result, checks};
@@ -26,7 +25,7 @@ pub fn check(node: &Node, request: &Request) -> Result {
     let topology = node.topology();
     let lines = Vec::from_iter(unbalanced.iter().take(LISTED_MAX).map(|(id, account)| {
         let terms = terms(account);
-        match id.and_then(|id| topology.queue_by_id(QueueId(id))) {
+        match id.and_then(|id| topology.queue_by_id(id)) {
             Some(queue) if !visibility.shows(&queue.vhost) => {
                 format!("a queue of another virtual host: {terms}")
             }

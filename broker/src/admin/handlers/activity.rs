@@ -11,7 +11,7 @@ use crate::status::activity;
 pub fn show(node: &Node, request: &Request) -> Result {
     let (vhost, name) = (request.vhost(), arg(request, 0)?);
     expect_vhost(&node.topology(), vhost)?;
-    let id = node.topology().queue(vhost, name).map(|queue| queue.id.0);
+    let id = node.topology().queue(vhost, name).map(|queue| queue.id);
     let missing = || {
         Failure::new(
             exit::DATA_ERROR,

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::admin::{GroupCheck, Peers, ReplicaCheck, Verdict};
 use leveret_node::{MirrorReport, Node};
@@ -111,7 +112,7 @@ fn answer(node: &Node, request: &Request, report: &MirrorReport) -> Result {
 }
 
 fn line_of(peers: &Peers, check: &GroupCheck) -> String {
-    let member = |(node, member): (&u64, &ReplicaCheck)| {
+    let member = |(node, member): (&NodeId, &ReplicaCheck)| {
         let name = peers.name_of(*node);
         match member {
             ReplicaCheck::Seen(seen) => {
@@ -132,7 +133,7 @@ fn line_of(peers: &Peers, check: &GroupCheck) -> String {
 }
 
 fn value_of(peers: &Peers, check: &GroupCheck) -> Value {
-    let member = |(node, member): (&u64, &ReplicaCheck)| {
+    let member = |(node, member): (&NodeId, &ReplicaCheck)| {
         let name = peers.name_of(*node);
         match member {
             ReplicaCheck::Seen(seen) => json!({

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{VISIBLE_VHOSTS, checks, plain_time, queue_at_risk};
 use leveret_node::admin::StopRisk;

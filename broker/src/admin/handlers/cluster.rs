@@ -4,7 +4,8 @@
 
 use std::fmt::Write;
 
-use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::{NodeStatus, OnLoss};
@@ -148,7 +149,7 @@ pub fn status(node: &Node) -> Result {
     };
     let view = node.admin().overview();
     let nodes = view.nodes();
-    let name_of = |id: u64| {
+    let name_of = |id: NodeId| {
         let known = nodes.iter().find(|n| n.id == id);
         known.map_or_else(|| format!("node {id}"), |n| n.name.clone())
     };
@@ -164,7 +165,7 @@ pub fn status(node: &Node) -> Result {
             .filter(|n| n.partitioned)
             .map(|n| &n.name),
     );
-    let is_among = |all: &[&NodeStatus], id: u64| all.iter().any(|n| n.id == id);
+    let is_among = |all: &[&NodeStatus], id: NodeId| all.iter().any(|n| n.id == id);
     let minority = view.missing_majority();
     // A node that does not answer has an empty report.
     let reports = crate::status::queries::nodes(node);

@@ -12,7 +12,6 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::query::{Query, REQUEST_TIMEOUT};
 use leveret_node::{ConnectionInfo, Node};
 use leveret_stats::{Channels, ConnectionReport, ListedConsumer};
-use leveret_topology::QueueId;
 use serde_json::{Value, json};
 
 use super::listing::{cell_of, columns, connection_of, stream};
@@ -74,7 +73,7 @@ pub fn list_consumers(node: &Node, request: &Request) -> Result {
         rows.extend(consumers.map(|consumer| (Arc::clone(&channel), consumer)));
     }
     stream(request, rows, |node, (channel, consumer), column| {
-        let id = QueueId(consumer.queue_id);
+        let id = consumer.queue_id;
         let queue = node.topology().queue_by_id(id).cloned();
         let listed = ListedConsumer::new(channel, consumer, queue.as_deref());
         cell_of(&listed, column)

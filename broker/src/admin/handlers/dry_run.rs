@@ -6,7 +6,6 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::admin::{AdminError, StopRisk};
 use leveret_node::{DryRun, Extent, Node, QueueLoss, check_delete};
 use leveret_stats::Channels;
-use leveret_topology::QueueId;
 use serde_json::{Value, json};
 
 use super::{Result, arg, cluster, expect_vhost, failure, queues};
@@ -93,9 +92,7 @@ fn auto_deleted(node: &Node, name: &str) -> Vec<QueueLoss> {
     let mut is_abandoned = BTreeMap::new();
     for channel in node.ask_all(&query::Channels(Channels::All, None)).concat() {
         for consumer in &channel.consumers {
-            *is_abandoned
-                .entry(QueueId(consumer.queue_id))
-                .or_insert(true) &= channel.node == name;
+            *is_abandoned.entry(consumer.queue_id).or_insert(true) &= channel.node == name;
         }
     }
     let mut losses = DryRun(node.admin()).of_queues(|queue| {

@@ -123,7 +123,7 @@ fn queue_rows(request: &Request, queues: Vec<Arc<QueueInfo>>, reports: ReportsBy
                 mode: mode(node),
                 shows_followers,
             }),
-            report: reports.get(&info.id.0).map(Box::as_ref),
+            report: reports.get(&info.id).map(Box::as_ref),
         };
         cell_of(&queue, column)
     })

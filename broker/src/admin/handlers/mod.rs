@@ -56,13 +56,13 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::Location;
 use leveret_ctl::offline::arg;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::OperationError;
 use leveret_node::Node;
 use leveret_node::admin::AdminError;
 use leveret_node::panic_scope::read_only;
-use leveret_storage::Location;
 use leveret_topology::{Refusal, Topology, json_input};
 use serde_json::{Map, Value};
 

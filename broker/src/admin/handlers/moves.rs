@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{check_membership, grows_only_even};
 use leveret_node::{Node, PlannedMove, QueueMoves, name_queues};
-use leveret_topology::{MoveDestination, Pattern, QueueId, QueueInfo, ReplicaChoice};
+use leveret_topology::{MoveDestination, Pattern, QueueInfo, ReplicaChoice};
 use serde_json::json;
 
 use super::operations::worded;
@@ -89,7 +90,7 @@ pub(super) fn naming_shrunk_queues(node: &Node, change: impl FnOnce() -> Result)
     );
     let mut handled = change()?;
     let topology = node.topology();
-    let shrinks = |(id, group): &(QueueId, u32)| {
+    let shrinks = |(id, group): &(QueueId, GroupId)| {
         topology.queue_by_id(*id).is_some_and(|queue| {
             (queue.group != *group || topology.moves().wishes.contains_key(id))
                 && topology.replica_count(&topology.destination_of(queue))

@@ -91,7 +91,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
                 figures.last_log_index,
                 figures.committed_index,
                 figures.snapshot_index,
-                figures.term,
+                figures.term.0,
             ]
             .map(Value::from),
         );

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::NodeId;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::{DryRun, Node, Presence, StopClearance, name_queues};
 use serde_json::json;
@@ -60,7 +61,7 @@ fn queues_in_memory(node: &Node) -> String {
 }
 
 /// Lists the queues whose only replica is on the node `id`, or is moving to or from it.
-fn unreplicated_queues(node: &Node, id: u64) -> String {
+fn unreplicated_queues(node: &Node, id: NodeId) -> String {
     let topology = node.topology();
     name_queues(&topology, |queue| {
         let placed = topology.placed_group(queue.group);

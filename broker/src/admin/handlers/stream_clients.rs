@@ -53,7 +53,7 @@ fn partition_index(node: &Node, consumer: &StreamConsumerReport) -> Option<usize
         .ok()?;
     partitions
         .iter()
-        .position(|stream| stream.id.0 == endpoint.stream_id)
+        .position(|stream| stream.id == endpoint.stream_id)
 }
 
 pub fn groups(node: &Node, request: &Request) -> Result {

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_ctl::SuperStreamOptions;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{OperationError, Partitioning};
 use leveret_node::Node;
 use leveret_node::streams::{StreamAdmin, StreamError};
-use leveret_topology::{QueueId, QueueInfo, QueueType, SuperStream};
+use leveret_topology::{QueueInfo, QueueType, SuperStream};
 use serde_json::{Value, json};
 
 use super::operations::find_vhost;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::trace::TracePoll;
-use leveret_topology::{NodeInfo, QueueId};
+use leveret_topology::NodeInfo;
 use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
 use serde_json::{Map, Value, json};
 
@@ -65,7 +65,7 @@ pub fn poll(node: &Node, request: &Request) -> Result {
     let queues: Map<String, Value> = ids
         .into_iter()
         .filter_map(|id| {
-            let queue = topology.queue_by_id(QueueId(id))?;
+            let queue = topology.queue_by_id(id)?;
             Some((
                 id.to_string(),
                 json!({"vhost": queue.vhost, "name": queue.name}),

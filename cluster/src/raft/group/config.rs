@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use openraft::{Config, SnapshotPolicy};
 
-use crate::GroupId;
 use crate::timeouts::FailureTimeout;
 
 /// The heartbeat interval and election timeouts.

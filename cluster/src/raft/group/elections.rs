@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::pace::{TimingSource, Timings};
 use crate::raft::state_machine::{ReplicatedState, StateMachine};
-use crate::raft::types::{LeaderId, Types, Vote, node_of};
+use crate::raft::types::{LeaderId, Term, Types, Vote, node_of};
 
 use super::quiet::Quiet;
 use super::{RaftGroup, Role};
@@ -172,7 +172,7 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: ReplicatedState>(
     group: Weak<RaftGroup<R, M>>,
     mut roles: <R::Watch as Watch>::Receiver<Role>,
 ) {
-    let mut elected = (0, R::Instant::now());
+    let mut elected = (Term(0), R::Instant::now());
     let mut was_quiet = false;
     loop {
         let role = *roles.borrow_and_update();
@@ -227,8 +227,11 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: ReplicatedState>(
 mod tests {
     use std::sync::Arc;
 
+    use leveret_bytes::NodeId;
+
     use super::*;
     use crate::pace::NodeTiming;
+    use crate::raft::types::Term;
     use crate::raft::types::member_id;
 
     type Clock = std::time::Instant;
@@ -239,7 +242,7 @@ mod tests {
             is_busy,
             ..NodeTiming::default()
         };
-        let nodes = reachable.iter().map(|id| (*id, node)).collect();
+        let nodes = reachable.iter().map(|id| (NodeId(*id), node)).collect();
         Timings { nodes, members: 3 }
     }
 
@@ -250,11 +253,11 @@ mod tests {
     }
 
     fn leader() -> Vote {
-        Vote::new_committed(1, member_id(1, 0))
+        Vote::new_committed(Term(1), member_id(NodeId(1), 0))
     }
 
     /// Asks for a pre-vote for `node` in `term`, `ms` after the leader's last message.
-    fn asks(elections: &Elections<Clock>, term: u64, node: u64, ms: u64) -> bool {
+    fn asks(elections: &Elections<Clock>, term: Term, node: NodeId, ms: u64) -> bool {
         let last_contact = elections.started + Duration::from_millis(1);
         let candidate = Vote::new(term, member_id(node, 0)).leader_id;
         let now = last_contact + Duration::from_millis(ms);
@@ -264,25 +267,35 @@ mod tests {
     #[test]
     fn busy_leader_keeps_its_term_until_it_is_stuck_or_unreachable() {
         let busy = || member(timings(&[1, 2, 3], 1, true));
-        assert!(!asks(&busy(), 2, 2, 9999));
-        assert!(asks(&busy(), 2, 2, 10_000));
-        assert!(asks(&member(timings(&[2, 3], 1, true)), 2, 2, 900));
-        assert!(asks(&member(timings(&[1, 2, 3], 1, false)), 2, 2, 900));
+        assert!(!asks(&busy(), Term(2), NodeId(2), 9999));
+        assert!(asks(&busy(), Term(2), NodeId(2), 10_000));
+        assert!(asks(
+            &member(timings(&[2, 3], 1, true)),
+            Term(2),
+            NodeId(2),
+            900
+        ));
+        assert!(asks(
+            &member(timings(&[1, 2, 3], 1, false)),
+            Term(2),
+            NodeId(2),
+            900
+        ));
         let transferred = busy();
         transferred.leadership_ended(leader());
-        assert!(asks(&transferred, 2, 2, 0));
+        assert!(asks(&transferred, Term(2), NodeId(2), 0));
     }
 
     #[test]
     fn first_candidate_of_a_term_gets_time_for_its_syncs_once() {
         let slow = member(timings(&[2, 3], 1000, false));
-        assert!(asks(&slow, 2, 2, 0));
-        assert!(!asks(&slow, 2, 3, 100));
-        assert!(!asks(&slow, 3, 2, 2000));
-        assert!(asks(&slow, 2, 2, 4000));
-        assert!(asks(&slow, 2, 3, 5000));
+        assert!(asks(&slow, Term(2), NodeId(2), 0));
+        assert!(!asks(&slow, Term(2), NodeId(3), 100));
+        assert!(!asks(&slow, Term(3), NodeId(2), 2000));
+        assert!(asks(&slow, Term(2), NodeId(2), 4000));
+        assert!(asks(&slow, Term(2), NodeId(3), 5000));
         let fast = member(timings(&[2, 3], 1, true));
-        assert!(asks(&fast, 2, 2, 0) && asks(&fast, 2, 3, 0));
+        assert!(asks(&fast, Term(2), NodeId(2), 0) && asks(&fast, Term(2), NodeId(3), 0));
     }
 
     #[test]

@@ -6,12 +6,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use leveret_bytes::NodeId;
 use openraft::rt::AsyncRuntime;
 use parking_lot::Mutex;
 
 use super::RaftGroup;
 use crate::raft::log_storage::RaftLog;
 use crate::raft::state_machine::ReplicatedState;
+use crate::raft::types::Term;
 use crate::raft::types::{LogId, Vote, node_of};
 
 pub(super) struct ForkGuard {
@@ -39,7 +41,7 @@ impl ForkGuard {
     fn contradiction(
         &self,
         log: &RaftLog,
-        term: u64,
+        term: Term,
         ids: impl Iterator<Item = LogId>,
     ) -> Option<LogId> {
         let applied = log.applied_index();
@@ -69,8 +71,8 @@ impl ForkGuard {
             };
             *self.refused.lock() = Some(vote);
             tracing::error!(
-                group = log.group(),
-                leader_node_id = node_of(vote.leader_id.voted_for),
+                group = log.group().0,
+                leader_node_id = node_of(vote.leader_id.voted_for).0,
                 index = id.index,
                 "the leader of a group lacks committed entries that this node has; this node keeps \
                  them and does not follow it. Stop the nodes that were restored from older copies"
@@ -83,7 +85,7 @@ impl ForkGuard {
 
 impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// The node of the last leader that was refused because it lacks applied entries.
-    pub fn refused_leader(&self) -> Option<u64> {
+    pub fn refused_leader(&self) -> Option<NodeId> {
         let vote = *self.fork.refused.lock();
         vote.map(|vote| node_of(vote.leader_id.voted_for))
     }

@@ -6,17 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::rt::AsyncRuntime;
 
 use super::fork::ForkGuard;
 use super::{Appended, Asked, RaftGroup};
-use crate::GroupId;
 use crate::raft::invariants;
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{LeaderId, LogId, Types, Vote};
+use crate::raft::types::{LeaderId, LogId, Term, Types, Vote};
 use crate::repair::Standing;
 
 /// The restrictions of one member. A group without a [`Standing`] has none.
@@ -133,7 +132,7 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
         let term = vote.leader_id.term;
         let own_term = || {
             let own = self.log.with_index(|log| log.vote());
-            own.map_or(0, |own| own.leader_id.term)
+            own.map_or(Term(0), |own| own.leader_id.term)
         };
         if vote.committed && vote.leader_id.voted_for != self.config.member {
             // An empty append stores the vote, and renews the lease that the member may have

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::stream::{BoxStream, StreamExt};
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
@@ -12,7 +12,6 @@ use openraft::raft::{
 use openraft::rt::{AsyncRuntime, WatchReceiver, WatchSender};
 use openraft::storage::Snapshot;
 
-use crate::GroupId;
 use crate::raft::snapshot::{Received, SnapshotHandle, SnapshotSink};
 use crate::raft::state_machine::ReplicatedState;
 use crate::raft::types::{SnapshotMeta, Types, Vote};

@@ -40,7 +40,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, Location, MemberId};
 use openraft::errors::{Fatal, RaftError};
 use openraft::network::NetSnapshot;
 use openraft::rt::{AsyncRuntime, Watch, WatchReceiver};
@@ -51,8 +51,8 @@ use crate::raft::log_storage::{LogStorage, RaftLog};
 use crate::raft::reconcile::NEAR_ENTRIES;
 use crate::raft::snapshot::SnapshotHandle;
 use crate::raft::state_machine::{CheckpointState, Covered, ReplicatedState, StateMachine};
-use crate::raft::types::{LogId, Membership, Types, Vote, node_of};
-use crate::{GroupId, LogStore, RecoveredGroup, is_durable};
+use crate::raft::types::{LogId, Membership, Term, Types, Vote, node_of};
+use crate::{LogStore, RecoveredGroup, is_durable};
 
 pub use config::{GroupConfig, Timing};
 pub use inbound::{Appended, Asked, Inbound};
@@ -137,7 +137,7 @@ pub struct RaftGroup<R: AsyncRuntime, M: ReplicatedState> {
 }
 
 /// The location at which the last `bytes` bytes of the journal begin.
-fn last_bytes(journal: &leveret_storage::Journal, bytes: u64) -> leveret_storage::Location {
+fn last_bytes(journal: &leveret_storage::Journal, bytes: u64) -> Location {
     let mut left = bytes;
     let mut from = journal.end();
     if left == 0 {
@@ -145,7 +145,7 @@ fn last_bytes(journal: &leveret_storage::Journal, bytes: u64) -> leveret_storage
     }
     for segment in journal.segments().iter().rev() {
         let offset = segment.bytes_used.saturating_sub(left);
-        from = leveret_storage::Location::new(segment.id, u32::try_from(offset).unwrap_or(0));
+        from = Location::new(segment.id, u32::try_from(offset).unwrap_or(0));
         left = left.saturating_sub(segment.bytes_used);
         if left == 0 {
             break;
@@ -260,7 +260,7 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
         .map_err(|e| refused(e.to_string()))?;
         let members = raft.with_raft_state(|state| *state.membership_state.committed().log_id());
         let members = members.await.map_err(|e| refused(e.to_string()))?;
-        let (roles, role) = R::Watch::channel(Role::NoLeader { term: 0 });
+        let (roles, role) = R::Watch::channel(Role::NoLeader { term: Term(0) });
         drop(R::spawn(watch_role::<R>(
             raft.server_metrics(),
             raft.watch_vote_progress(),
@@ -461,7 +461,7 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
         self.close_backlog();
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(
-                group = self.config.group,
+                group = self.config.group.0,
                 %error,
                 "a Raft group did not shut down cleanly; the next start recovers it from the \
                  journal. Look for an earlier storage error"

@@ -160,7 +160,7 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
             // If the core has stopped, dropping the responder reports `Stopped`.
             let _ = raft
                 .write(payload)
-                .with_leader(term)
+                .with_leader(crate::raft::types::CommittedLeaderId { term })
                 .responder(answer)
                 .await;
         });

@@ -83,7 +83,7 @@ impl<I: Instant> Quiet<I> {
             is_quiet: false,
             may_elect,
             extended: None,
-            contested: 0,
+            contested: Term(0),
             expected: None,
             offer: None,
             accepted: LiteMap::new(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{MemberId, NodeId};
 use openraft::ServerState;
 use openraft::raft::{TransferLeaderRequest, VoteProgress};
 use openraft::rt::{AsyncRuntime, Select2, Watch, WatchReceiver, WatchSender};
@@ -85,9 +85,9 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     /// The group has stopped.
     pub async fn replace_leader(
         &self,
-        node: u64,
+        node: NodeId,
         state: PeerState,
-        alive: &BTreeSet<u64>,
+        alive: &BTreeSet<NodeId>,
         is_back: impl Fn() -> bool,
     ) -> Result<(), GroupError> {
         // A candidate needs one round trip for the pre-vote and one for the vote.
@@ -166,7 +166,7 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftGroup<R, M> {
     }
 
     /// This member's position in the order of candidates, if it is eligible.
-    fn place(&self, dead: u64, term: Term, alive: &BTreeSet<u64>) -> Option<u32> {
+    fn place(&self, dead: NodeId, term: Term, alive: &BTreeSet<NodeId>) -> Option<u32> {
         let mut candidates: Vec<MemberId> = self
             .membership()
             .voter_ids()

@@ -7,7 +7,8 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
 use futures_util::stream::{self, Stream};
-use leveret_storage::{Location, RecordKind, Wait};
+use leveret_bytes::Location;
+use leveret_storage::{RecordKind, Wait};
 use openraft::OptionalSend;
 use openraft::rt::{AsyncRuntime, Oneshot, OneshotSender};
 use openraft::storage::{
@@ -17,7 +18,7 @@ use openraft::storage::{
 
 use super::{READ_BYTES_MAX, RaftLog};
 use crate::raft::log_index::{LogIndex, TRUNCATE_ALL, encode_vote};
-use crate::raft::types::{Entry, LeaderId, LogId, Types, Vote};
+use crate::raft::types::{Entry, LeaderId, LogId, Term, Types, Vote};
 use crate::raft::{fetched, history, invariants};
 
 /// How often replication retries an entry that is being fetched before its stream ends. openraft
@@ -305,7 +306,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
         }
         let (term, index, payload) = match &last_log_id {
             Some(id) => (id.leader_id.term, id.index, bytes::Bytes::new()),
-            None => (0, 0, bytes::Bytes::from_static(TRUNCATE_ALL)),
+            None => (Term(0), 0, bytes::Bytes::from_static(TRUNCATE_ALL)),
         };
         let place =
             self.log

@@ -25,8 +25,8 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use leveret_bytes::MemberId;
-use leveret_storage::{Journal, Location, NewRecord, RecordKind, Wait};
+use leveret_bytes::{GroupId, Location, MemberId};
+use leveret_storage::{Journal, NewRecord, RecordKind, Wait};
 use parking_lot::Mutex;
 
 use super::codec;
@@ -36,7 +36,7 @@ use super::flush::FlushQueue;
 use super::invariants::{self, Checked};
 use super::log_index::LogIndex;
 use super::types::{Body, Entry, LogId, Vote, epoch_of, node_of};
-use crate::GroupId;
+use crate::raft::types::Term;
 
 pub use adapter::LogStorage;
 use recent::Recent;
@@ -238,7 +238,7 @@ impl RaftLog {
             None => {}
         }
         let payload = member.to_le_bytes().to_vec().into();
-        self.append_record(RecordKind::GroupCreated, 0, 0, payload, Wait::Nobody)?;
+        self.append_record(RecordKind::GroupCreated, Term(0), 0, payload, Wait::Nobody)?;
         inner.index.member = Some(member);
         Ok(())
     }
@@ -251,7 +251,7 @@ impl RaftLog {
     pub fn drop_log(&self) -> io::Result<()> {
         let mut inner = self.inner.lock();
         let payload = bytes::Bytes::new();
-        self.append_record(RecordKind::GroupDropped, 0, 0, payload, Wait::Durable)?;
+        self.append_record(RecordKind::GroupDropped, Term(0), 0, payload, Wait::Durable)?;
         inner.index = LogIndex::default();
         inner.recent = Recent::default();
         inner.hinted = None;
@@ -301,7 +301,7 @@ impl RaftLog {
     fn append_record(
         &self,
         kind: RecordKind,
-        term: u64,
+        term: Term,
         index: u64,
         payload: bytes::Bytes,
         wait: Wait,
@@ -311,7 +311,7 @@ impl RaftLog {
             flags: 0,
             group: self.group,
             index,
-            term,
+            term: term.0,
             payload,
         };
         let mut locations = Vec::with_capacity(1);
@@ -329,7 +329,7 @@ impl RaftLog {
             flags: 0,
             group: self.group,
             index: entry.log_id.index,
-            term: entry.log_id.leader_id.term,
+            term: entry.log_id.leader_id.term.0,
             payload: codec::encode_body(&entry.body),
         };
         // Hold the lock throughout, so that `position` never sees entries that are in the journal
@@ -349,7 +349,7 @@ impl RaftLog {
             flags: 0,
             group: self.group,
             index: id.index,
-            term: id.leader_id.term,
+            term: id.leader_id.term.0,
             payload: bytes::Bytes::new(),
         });
         let hints = usize::from(hint.is_some());
@@ -407,7 +407,7 @@ impl RaftLog {
     }
 
     /// The data entries of `term` that are in memory, oldest first, with their locations.
-    pub fn payloads_in_memory(&self, term: u64) -> Vec<(Location, bytes::Bytes)> {
+    pub fn payloads_in_memory(&self, term: Term) -> Vec<(Location, bytes::Bytes)> {
         let Inner { index, recent, .. } = &*self.inner.lock();
         let entries = (1..).map_while(|from_end| {
             let at = index.next_index().checked_sub(from_end)?;

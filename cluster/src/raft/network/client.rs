@@ -367,6 +367,7 @@ impl RaftNetworkV2<C> for Client {
 mod tests {
     use std::future::{pending, ready};
 
+    use leveret_bytes::{GroupId, NodeId};
     use openraft::errors::{Fatal, RaftError};
     use tokio::net::TcpListener;
     use tokio::sync::Semaphore;
@@ -374,13 +375,13 @@ mod tests {
     use super::super::service::{ANSWER_TIMEOUT, ANSWERING_MAX};
     use super::super::{Network, NetworkConfig, RaftService};
     use super::*;
+    use crate::METADATA_GROUP;
     use crate::name::NodeAddress;
     use crate::peers::{Handlers, Me, Peer, Peers, PeersConfig};
     use crate::raft::group::{Appended, Asked, Inbound};
     use crate::raft::snapshot::{MemorySink, Outgoing, Sending, SnapshotSink, memory_source};
-    use crate::raft::types::{SnapshotMeta, StoredMembership, member_id};
+    use crate::raft::types::{SnapshotMeta, StoredMembership, Term, member_id};
     use crate::wire::hello::Cookie;
-    use crate::{GroupId, METADATA_GROUP};
 
     /// A member that counts appends and snapshot offers, and replies only when permitted.
     struct Slow {
@@ -395,7 +396,7 @@ mod tests {
         }
 
         fn member(&self) -> MemberId {
-            member_id(2, 0)
+            member_id(NodeId(2), 0)
         }
 
         fn append(
@@ -452,7 +453,7 @@ mod tests {
     /// Two nodes; the second one has this service.
     async fn two(service: Arc<RaftService>) -> Vec<Peers> {
         let mut nodes = Vec::new();
-        for node in [1, 2] {
+        for node in [1, 2].map(NodeId) {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let port = listener.local_addr().expect("an address").port();
             let address = format!("n{node}@127.0.0.1:{port}");
@@ -460,8 +461,8 @@ mod tests {
             let me = Me {
                 cluster: [1; 16],
                 node,
-                disk_id: node,
-                boot: node,
+                disk_id: node.0,
+                boot: node.0,
                 name: address.name.clone(),
             };
             let handlers = Handlers {
@@ -510,15 +511,15 @@ mod tests {
         }));
         let nodes = two(service).await;
         let one = nodes[0].clone();
-        while one.link(2, Purpose::Stream).is_none() {
+        while one.link(NodeId(2), Purpose::Stream).is_none() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let network = Network::new(one, NetworkConfig::default());
         let mut client = network
-            .group(0, member_id(1, 0))
-            .client(member_id(2, 0), false);
+            .group(GroupId(0), member_id(NodeId(1), 0))
+            .client(member_id(NodeId(2), 0), false);
         let (vote, option) = (
-            Vote::new_committed(3, MemberId(1)),
+            Vote::new_committed(Term(3), MemberId(1)),
             RPCOption::new(Duration::ZERO),
         );
         for _ in 0..2 {
@@ -551,15 +552,15 @@ mod tests {
     #[tokio::test]
     async fn snapshot_to_disconnected_node_fails_only_after_reconnect() {
         let nodes = two(Arc::new(RaftService::new())).await;
-        let is_there = || nodes[0].link(2, Purpose::Stream).is_some();
+        let is_there = || nodes[0].link(NodeId(2), Purpose::Stream).is_some();
         // The runtime has no other thread, so nobody has dialled yet.
         assert!(!is_there());
         let network = Network::new(nodes[0].clone(), NetworkConfig::default());
         let mut client = network
-            .group(0, member_id(1, 0))
-            .client(member_id(2, 0), false);
+            .group(GroupId(0), member_id(NodeId(1), 0))
+            .client(member_id(NodeId(2), 0), false);
         let (vote, option) = (
-            Vote::new_committed(3, MemberId(1)),
+            Vote::new_committed(Term(3), MemberId(1)),
             RPCOption::new(Duration::ZERO),
         );
         let sent = client.full_snapshot(vote, snapshot(), pending(), option);
@@ -575,17 +576,19 @@ mod tests {
     async fn stalled_group_releases_request_slots() {
         let service = Arc::new(RaftService::new());
         service.add(Arc::new(Slow {
-            group: 256,
+            group: GroupId(256),
             asked: Arc::new(Semaphore::new(0)),
             may_answer: Arc::new(Semaphore::new(0)),
         }));
         let nodes = two(service).await;
-        while nodes[0].link(2, Purpose::Raft).is_none() {
+        while nodes[0].link(NodeId(2), Purpose::Raft).is_none() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let link = nodes[0].link(2, Purpose::Raft).expect("a connection");
-        let vote = VoteRequest::<C>::new(Vote::new(3, MemberId(1)), None);
-        let vote = rpc::encode_vote(member_id(2, 0), &vote);
+        let link = nodes[0]
+            .link(NodeId(2), Purpose::Raft)
+            .expect("a connection");
+        let vote = VoteRequest::<C>::new(Vote::new(Term(3), MemberId(1)), None);
+        let vote = rpc::encode_vote(member_id(NodeId(2), 0), &vote);
         for _ in 0..ANSWERING_MAX {
             let asked = link.begin(Lane::Urgent, kind::PRE_VOTE, 256, vote.clone());
             drop(asked.expect("room"));
@@ -611,7 +614,7 @@ mod tests {
     async fn queue_snapshots_do_not_block_metadata_snapshot() {
         let asked = Arc::new(Semaphore::new(0));
         let service = Arc::new(RaftService::new());
-        for (group, answers) in [(METADATA_GROUP, 1), (256, 0), (257, 0)] {
+        for (group, answers) in [(METADATA_GROUP, 1), (GroupId(256), 0), (GroupId(257), 0)] {
             service.add(Arc::new(Slow {
                 group,
                 asked: Arc::clone(&asked),
@@ -620,16 +623,16 @@ mod tests {
         }
         let nodes = two(service).await;
         let one = nodes[0].clone();
-        while one.link(2, Purpose::Stream).is_none() {
+        while one.link(NodeId(2), Purpose::Stream).is_none() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let network = Network::new(one, NetworkConfig::default());
         let send = async |group| {
             let mut client = network
-                .group(group, member_id(1, 0))
-                .client(member_id(2, 0), false);
+                .group(group, member_id(NodeId(1), 0))
+                .client(member_id(NodeId(2), 0), false);
             let (vote, option) = (
-                Vote::new_committed(3, MemberId(1)),
+                Vote::new_committed(Term(3), MemberId(1)),
                 RPCOption::new(Duration::ZERO),
             );
             client
@@ -642,8 +645,8 @@ mod tests {
         };
         let sent = tokio::select! {
             sent = metadata => sent,
-            _ = send(256) => panic!("nobody has answered"),
-            _ = send(257) => panic!("nobody has answered"),
+            _ = send(GroupId(256)) => panic!("nobody has answered"),
+            _ = send(GroupId(257)) => panic!("nobody has answered"),
         };
         assert!(sent.is_ok(), "the metadata were refused");
         for peers in nodes {

@@ -48,11 +48,11 @@ impl CommitPacer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::log_id;
+    use crate::raft::types::{Term, log_id};
 
     #[tokio::test(start_paused = true)]
     async fn commit_index_is_withheld_only_briefly_and_only_if_another_follows() {
-        let id = |index| Some(log_id(1, index));
+        let id = |index| Some(log_id(Term(1), index));
         let mut pacer = CommitPacer::new();
         assert_eq!(pacer.announce(id(1), id(2)), id(1));
         assert_eq!(pacer.announce(id(2), id(3)), None);

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{MemberId, NodeId};
 use openraft_rt_tokio::TokioInstant;
 
 use super::{GroupNetwork, Network};
@@ -69,7 +69,7 @@ impl GroupNetwork {
 impl Network {
     /// Returns the offers of the idle groups that this node leads, by peer. Call this once on every
     /// beat, also on a node that leads nothing.
-    pub fn beat(&self) -> BTreeMap<u64, LeaseOffers> {
+    pub fn beat(&self) -> BTreeMap<NodeId, LeaseOffers> {
         let made = <TokioInstant as openraft::Instant>::now();
         let mut requests = BTreeMap::new();
         for (number, group) in self.0.leased.lock().iter() {
@@ -104,7 +104,7 @@ pub(super) fn answer(
     accepts: impl Fn(u16, MemberId, LeaseOffer) -> bool,
 ) -> Result<Vec<u8>, Malformed> {
     let mut reply = Vec::new();
-    while !body.is_empty() && reply.len() < crate::GROUPS_END as usize {
+    while !body.is_empty() && reply.len() < crate::GROUPS_END.0 as usize {
         let mut input = Reader::new(body);
         let (group, target) = (input.u16("group")?, input.member("target")?);
         let (vote, last) = (take_vote(&mut input)?, take_log_id(&mut input)?);
@@ -118,17 +118,20 @@ pub(super) fn answer(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::{Vote, log_id};
+    use crate::raft::types::{Term, Vote, log_id};
 
     #[test]
     fn offers_are_answered_in_order_and_malformed_requests_are_refused() {
-        let (vote, last) = (Vote::new_committed(3, MemberId(7)), log_id(3, 40));
+        let (vote, last) = (
+            Vote::new_committed(Term(3), MemberId(7)),
+            log_id(Term(3), 40),
+        );
         let (offer, mut body) = (LeaseOffer { vote, last }, Vec::new());
         put_offer(&mut body, 256, MemberId(8), offer);
         put_offer(&mut body, 512, MemberId(9), offer);
         let accepts = |group, target, got| (group, target, got) == (512, MemberId(9), offer);
         assert_eq!(answer(&body, accepts).unwrap(), [0, 1]);
         assert!(answer(&body[..body.len() - 1], accepts).is_err());
-        assert!(answer(&body.repeat(crate::GROUPS_END as usize), accepts).is_err());
+        assert!(answer(&body.repeat(crate::GROUPS_END.0 as usize), accepts).is_err());
     }
 }

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use leveret_host::spawn_blocking;
 use litemap::LiteMap;
 use openraft::errors::RPCError;
@@ -36,7 +36,6 @@ use openraft::rt::{AsyncRuntime, Select2, WatchReceiver};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::GroupId;
 use crate::pace::TimingSource;
 use crate::peers::Peers;
 use crate::raft::driver::Driver;
@@ -125,7 +124,7 @@ impl Network {
             shared: Arc::clone(&self.0),
             quorum: Arc::default(),
             // Group ids are below `GROUPS_END`, so the fallback matches no group.
-            group: u16::try_from(group).unwrap_or(u16::MAX),
+            group: u16::try_from(group.0).unwrap_or(u16::MAX),
             me,
         }
     }

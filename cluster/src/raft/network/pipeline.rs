@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use leveret_bytes::GroupId;
 
 use openraft::errors::NetworkError;
 use openraft::network::RPCTypes;
@@ -123,7 +124,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             progress: Instant::now(),
             late_after: Some(GATHER),
             allowance: Duration::ZERO,
-            term: 0,
+            term: Term(0),
             gathers: Instant::now(),
             round: None,
             is_gathering: false,
@@ -143,7 +144,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         }
         let failed = |error| Some(Err(client.error(RPCTypes::AppendEntries, error)));
         let append = client.network.shared.config.append;
-        let idle = match u32::from(client.network.group) {
+        let idle = match GroupId(client.network.group.into()) {
             // All nodes wait for a member that lacks metadata, so retry early on a new stream,
             // which discards replies to the old one. Double the timeout each time: a member replies
             // only after syncing all it has received, so a slow disk would never meet a fixed
@@ -189,7 +190,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             let flush_changed = quorum.flush_changed();
             let batch_due = self.batch_due();
             let gathers = open && batch_due > now && {
-                let group = u32::from(client.network.group);
+                let group = GroupId(client.network.group.into());
                 quorum.is_spare(group, self.term, client.target)
             };
             let awaits_round = gathers && self.round.is_some();
@@ -273,12 +274,12 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         self.term = request.vote.leader_id.term;
         let group = self.client.network.group;
         let news = request.entries.is_empty() && self.sent == Some(request.prev_log_id);
-        if news && u32::from(group) != METADATA_GROUP {
+        if news && GroupId(group.into()) != METADATA_GROUP {
             let by = self.held.take().map(|(_, by)| by);
             self.held = Some((request, by.unwrap_or_else(|| Instant::now() + COMMIT_HOLD)));
         } else {
             self.held = None;
-            if u32::from(group) != METADATA_GROUP {
+            if GroupId(group.into()) != METADATA_GROUP {
                 let last = request.entries.last().map(|entry| entry.log_id);
                 request.leader_commit = self.commits.announce(request.leader_commit, last);
             }

@@ -24,14 +24,13 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use litemap::LiteMap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
-use crate::GroupId;
 use crate::ids::StreamId;
 use crate::raft::log_storage::Keeper;
 use crate::raft::types::{LogId, Term, rank};
@@ -154,14 +153,14 @@ impl Quorum {
     /// openraft lets a closed stream wait for its replies. If its target hangs, the stream would
     /// keep deferring this member's flushes, for which the next leader waits.
     pub(super) fn set_term(&self, term: Term) {
-        if self.term.fetch_max(term, Ordering::SeqCst) < term {
+        if self.term.fetch_max(term.0, Ordering::SeqCst) < term.0 {
             self.term_changed.notify_waiters();
         }
     }
 
     /// Whether this member has reached a later term.
     pub(super) fn has_passed(&self, term: Term) -> bool {
-        self.term.load(Ordering::SeqCst) > term
+        self.term.load(Ordering::SeqCst) > term.0
     }
 
     /// Completes when [`Quorum::set_term`] raises the term after this call.
@@ -309,28 +308,30 @@ impl Keeper for Quorum {
 mod tests {
     use std::sync::Arc;
 
+    use leveret_bytes::NodeId;
+
     use super::*;
     use crate::raft::types::{log_id, member_id};
 
-    const GROUP: GroupId = 256;
+    const GROUP: GroupId = GroupId(256);
 
     /// The spare members among nodes 2 and up. Node 1 leads.
     fn spare(quorum: &Quorum, nodes: u64) -> Vec<u64> {
-        let is_spare = |node: &u64| quorum.is_spare(GROUP, 1, member_id(*node, 0));
+        let is_spare = |node: &u64| quorum.is_spare(GROUP, Term(1), member_id(NodeId(*node), 0));
         (2..=nodes).filter(is_spare).collect()
     }
 
     fn of(nodes: u64) -> Quorum {
         let quorum = Quorum::default();
-        quorum.set_voters((1..=nodes).map(|node| member_id(node, 0)).collect());
+        quorum.set_voters((1..=nodes).map(|node| member_id(NodeId(node), 0)).collect());
         for node in 2..=nodes {
-            begin(&quorum, node, 1);
+            begin(&quorum, NodeId(node), 1);
         }
         quorum
     }
 
     /// A stream whose member has answered once, and is not late any more.
-    fn begin(quorum: &Quorum, node: u64, stream: u64) {
+    fn begin(quorum: &Quorum, node: NodeId, stream: u64) {
         quorum.begin(member_id(node, 0), StreamId(stream));
         quorum.answered(member_id(node, 0), Duration::from_micros(100));
         if let Some(streamed) = quorum.state.lock().streams.get_mut(&member_id(node, 0)) {
@@ -338,7 +339,7 @@ mod tests {
         }
     }
 
-    fn late(quorum: &Quorum, node: u64) {
+    fn late(quorum: &Quorum, node: NodeId) {
         quorum.late(member_id(node, 0));
         quorum.answered(member_id(node, 0), Duration::ZERO);
     }
@@ -356,14 +357,14 @@ mod tests {
         let quorum = of(3);
         let first = spare(&quorum, 3)[0];
         let needed = 5 - first;
-        late(&quorum, needed);
+        late(&quorum, NodeId(needed));
         assert_eq!(spare(&quorum, 3), [needed]);
         // With both late, both get entries immediately.
-        late(&quorum, first);
+        late(&quorum, NodeId(first));
         assert!(spare(&quorum, 3).is_empty());
         tokio::time::advance(LATE_FOR).await;
         assert_eq!(spare(&quorum, 3), [first]);
-        quorum.late(member_id(needed, 0));
+        quorum.late(member_id(NodeId(needed), 0));
         tokio::time::advance(10 * LATE_FOR).await;
         assert_eq!(
             spare(&quorum, 3),
@@ -383,10 +384,10 @@ mod tests {
                 .map(|_| quorum.answered(member_id(node, 0), took))
                 .last()
         };
-        answers(first, 1);
-        answers(needed, 2);
+        answers(NodeId(first), 1);
+        answers(NodeId(needed), 2);
         assert_eq!(spare(&quorum, 3), [first], "twice as long is near enough");
-        assert_eq!(answers(needed, 8), Some(GATHER));
+        assert_eq!(answers(NodeId(needed), 8), Some(GATHER));
         assert_eq!(spare(&quorum, 3), [needed]);
     }
 
@@ -394,7 +395,7 @@ mod tests {
     async fn no_spare_after_stream_loss_or_during_membership_change() {
         let quorum = of(3);
         let first = spare(&quorum, 3);
-        let needed = member_id(5 - first[0], 0);
+        let needed = member_id(NodeId(5 - first[0]), 0);
         quorum.end(needed, StreamId(1));
         assert!(spare(&quorum, 3).is_empty());
         quorum.begin(needed, StreamId(2));
@@ -403,7 +404,7 @@ mod tests {
             [5 - first[0]],
             "perhaps it never answers"
         );
-        begin(&quorum, 5 - first[0], 2);
+        begin(&quorum, NodeId(5 - first[0]), 2);
         assert_eq!(spare(&quorum, 3), first);
         quorum.end(needed, StreamId(1));
         assert_eq!(spare(&quorum, 3), first, "the stream before ends late");
@@ -418,31 +419,31 @@ mod tests {
         let flushed = |index| {
             let reported = Arc::clone(&reported);
             let on_flushed = Box::new(move || reported.lock().push(index));
-            quorum.flushed(log_id(1, index), on_flushed);
+            quorum.flushed(log_id(Term(1), index), on_flushed);
         };
         let take = || std::mem::take(&mut *reported.lock());
         flushed(1);
         flushed(2);
         assert!(take().is_empty());
-        quorum.has(log_id(1, 1));
+        quorum.has(log_id(Term(1), 1));
         assert_eq!(take(), [2]);
         // The local flush finishes after the follower's.
-        quorum.has(log_id(1, 4));
+        quorum.has(log_id(Term(1), 4));
         for index in [3, 4, 5] {
             flushed(index);
         }
         assert_eq!(take(), [3, 4]);
         // After stepping down, the new leader may be waiting for this flush.
-        quorum.end(member_id(2, 0), StreamId(1));
+        quorum.end(member_id(NodeId(2), 0), StreamId(1));
         assert!(take().is_empty());
-        quorum.end(member_id(3, 0), StreamId(1));
+        quorum.end(member_id(NodeId(3), 0), StreamId(1));
         flushed(6);
         assert_eq!(take(), [5, 6]);
         // The last other voter has left.
-        begin(&quorum, 2, 2);
+        begin(&quorum, NodeId(2), 2);
         flushed(7);
         assert!(take().is_empty());
-        quorum.set_voters(BTreeSet::from([member_id(1, 0)]));
+        quorum.set_voters(BTreeSet::from([member_id(NodeId(1), 0)]));
         assert_eq!(take(), [7]);
     }
 
@@ -450,7 +451,7 @@ mod tests {
     async fn late_member_wakes_waiters() {
         let quorum = of(3);
         let changed = quorum.changed();
-        quorum.late(member_id(2, 0));
+        quorum.late(member_id(NodeId(2), 0));
         changed.await;
     }
 }

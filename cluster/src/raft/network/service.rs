@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::unfold;
-use leveret_bytes::MemberId;
+use leveret_bytes::{MemberId, NodeId};
 
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::{Mutex, RwLock};
@@ -63,7 +63,7 @@ pub struct RaftService {
 }
 
 /// Answers a [`kind::STATUS`] request from the node with the given id. Must not block.
-pub type StatusHandler = Box<dyn Fn(u64, &[u8]) -> Result<Vec<u8>, String> + Send + Sync>;
+pub type StatusHandler = Box<dyn Fn(NodeId, &[u8]) -> Result<Vec<u8>, String> + Send + Sync>;
 
 impl Default for RaftService {
     fn default() -> Self {
@@ -87,7 +87,7 @@ impl RaftService {
     /// Registers a group, replacing any with the same id.
     pub fn add(&self, group: Group) {
         // Group ids are below `GROUPS_END`, so they fit.
-        if let Ok(number) = u16::try_from(group.group()) {
+        if let Ok(number) = u16::try_from(group.group().0) {
             self.groups.write().insert(number, group);
         }
     }
@@ -97,7 +97,7 @@ impl RaftService {
         let _ = self.status.set(handler);
     }
 
-    fn answer_status(&self, peer: u64, answers: &Answers, frame: &Frame) -> Result<(), String> {
+    fn answer_status(&self, peer: NodeId, answers: &Answers, frame: &Frame) -> Result<(), String> {
         let handler = self.status.get().ok_or("this node is still starting")?;
         let answer = handler(peer, &frame.body)?;
         // The peer asks again if the answer is dropped.

@@ -1,8 +1,9 @@
 //! Applies the lineage of the metadata to a node's [`Standing`].
 
+use leveret_bytes::NodeId;
+
 use super::{Standing, State};
 use crate::repair::AppliedMembers;
-use crate::wire::hello::NodeId;
 
 impl State {
     /// Whether this node or a peer is known to have applied a membership.

@@ -20,9 +20,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, Location, MemberId, NodeId};
+use leveret_storage::Journal;
 use leveret_storage::disk::Disk;
-use leveret_storage::{Journal, Location};
 use litemap::LiteMap;
 use openraft::rt::AsyncRuntime;
 use parking_lot::RwLock;
@@ -31,13 +31,12 @@ use super::lineage::{Lineage, Position};
 use super::message::{Mark, Report, Status};
 use super::progress::Progress;
 use super::table::{Action, Finding, Log, Member, Peer, decide};
+use crate::METADATA_GROUP;
 use crate::ids::{Boot, DiskId};
 use crate::raft::codec::Malformed;
 use crate::raft::group::RaftGroup;
 use crate::raft::state_machine::ReplicatedState;
-use crate::raft::types::{LeaderId, LogId, Membership, Vote, generation_of, node_of};
-use crate::wire::hello::NodeId;
-use crate::{GroupId, METADATA_GROUP};
+use crate::raft::types::{LeaderId, LogId, Membership, Term, Vote, generation_of, node_of};
 
 /// A member of a group. A recreated group has new members, which recover separately.
 type Key = (GroupId, MemberId);
@@ -147,7 +146,7 @@ impl Report {
     pub fn of<R: AsyncRuntime, M: ReplicatedState>(raft: &RaftGroup<R, M>) -> Report {
         let (vote, last) = raft.log().with_index(|log| (log.vote(), log.last()));
         let leader_id = LeaderId {
-            term: 0,
+            term: Term(0),
             voted_for: MemberId(0),
         };
         Report {
@@ -170,7 +169,7 @@ impl Report {
 
 /// Orders votes by term, and a leader's before a candidate's.
 pub(super) fn vote_rank(vote: &Vote) -> (u64, bool) {
-    (vote.leader_id.term, vote.committed)
+    (vote.leader_id.term.0, vote.committed)
 }
 
 /// The vote and the floor that a recovering member must adopt, once enough peers have reported.

@@ -5,13 +5,15 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_bytes::Location;
+
 use super::{SPARE_BYTES, Survey};
 use crate::disk::Disk;
 use crate::journal::reader::SegmentReader;
 use crate::journal::segment::{
     Identity, SEGMENT_HEADER_BYTES, Segment, encode_header, segment_path, spare_path,
 };
-use crate::{DamagedRange, JournalError, Location, Record, RecordHeader, RecordKind, Verify};
+use crate::{DamagedRange, JournalError, Record, RecordHeader, RecordKind, Verify};
 
 impl Survey<'_> {
     /// The header of the record that `range` consists of, if only its payload is damaged.

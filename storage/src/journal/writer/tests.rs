@@ -1,5 +1,7 @@
 //! Tests of background syncs. They play the sync thread, so a sync lasts until they end it.
 
+use leveret_bytes::GroupId;
+
 use super::*;
 use crate::Journal;
 use crate::disk::sim::SimDisk;
@@ -9,7 +11,7 @@ use crate::journal::config::JournalConfig;
 fn write(journal: &Journal, bytes: u32, sync: bool) -> Location {
     let payload = vec![7; bytes as usize].into();
     journal
-        .append(RecordKind::Entry, 0, 1, 1, 0, payload, sync)
+        .append(RecordKind::Entry, 0, GroupId(1), 1, 0, payload, sync)
         .unwrap();
     journal.write_soon();
     journal.writer.lock().step(&journal.shared, false);

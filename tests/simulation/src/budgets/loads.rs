@@ -7,7 +7,7 @@ use leveret_amqp_codec::{Method, ShortStr};
 use leveret_client::amqp::{Client, Closed};
 
 use crate::workload::login;
-use crate::world::{NodeId, World};
+use crate::world::{NodeIndex, World};
 
 /// Encoded properties that have only a delivery mode.
 const TRANSIENT: &[u8] = &[0x10, 0, 1];
@@ -92,7 +92,7 @@ struct Route {
 pub(super) struct Clients([Vec<Route>; 2]);
 
 impl Clients {
-    pub(super) async fn open(world: &World, nodes: &[NodeId], load: &Load) -> Clients {
+    pub(super) async fn open(world: &World, nodes: &[NodeIndex], load: &Load) -> Clients {
         let node = |number: u64| nodes[number as usize % nodes.len()];
         let mut routes = [Vec::new(), Vec::new()];
         for number in 0..load.queues {
@@ -132,7 +132,7 @@ impl Clients {
     }
 }
 
-async fn connect(world: &World, node: NodeId) -> Result<Client, Closed> {
+async fn connect(world: &World, node: NodeIndex) -> Result<Client, Closed> {
     let stream = world.connect(node).await.expect("the node listens");
     Client::open(Box::new(stream), &login("/")).await
 }
@@ -140,7 +140,7 @@ async fn connect(world: &World, node: NodeId) -> Result<Client, Closed> {
 impl Route {
     async fn open(
         world: &World,
-        (name, from, to): (String, NodeId, NodeId),
+        (name, from, to): (String, NodeIndex, NodeIndex),
         durable: bool,
         batch: u64,
     ) -> Result<Route, Closed> {

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 
 use serde::Serialize;
 
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 /// A thread that is woken has called the kernel to sleep, and another has called it to wake that one.
 const CALLS_PER_WAKEUP: u64 = 2;
@@ -28,7 +28,7 @@ thread_local! {
     /// The counters of the Valgrind tool in `tests/growth/meter.c`. The first is the total.
     static COUNTERS: OnceCell<File> = const { OnceCell::new() };
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-    static METERED: Cell<&'static [NodeId]> = const { Cell::new(&[]) };
+    static METERED: Cell<&'static [NodeIndex]> = const { Cell::new(&[]) };
     /// The instructions and allocations of the process when a metered node began to run.
     static RUNNING_SINCE: Cell<Option<(u64, u64)>> = const { Cell::new(None) };
     static WORK: Cell<Work> = Cell::default();
@@ -85,7 +85,7 @@ fn add(change: impl FnOnce(&mut Work)) {
     WORK.set(work);
 }
 
-pub(super) fn start(nodes: &'static [NodeId]) {
+pub(super) fn start(nodes: &'static [NodeIndex]) {
     METERED.set(nodes);
 }
 

@@ -17,13 +17,13 @@ use crate::kernel::{self, Process, Scheduling};
 use crate::network::{self, Network};
 use crate::random::Random;
 use crate::trace;
-use crate::world::{NodeId, Plan, World};
+use crate::world::{NodeIndex, Plan, World};
 use loads::{Clients, LOADS, Load};
 
-const CLUSTER: &[NodeId] = &[1, 2, 3];
-const STANDALONE: &[NodeId] = &[4];
+const CLUSTER: &[NodeIndex] = &[1, 2, 3];
+const STANDALONE: &[NodeIndex] = &[4];
 /// Clusters of larger hosts, with their workers. They run only the calls.
-const LARGER: [(&[NodeId], usize); 2] = [(&[5, 6, 7], 4), (&[8, 9, 10], 16)];
+const LARGER: [(&[NodeIndex], usize); 2] = [(&[5, 6, 7], 4), (&[8, 9, 10], 16)];
 const NODES: usize = 10;
 /// The time in which a new cluster spreads its leaders.
 const SETTLE_MS: u64 = 12_000;
@@ -63,7 +63,7 @@ pub(crate) fn run(seed: u64, counters: &Path) -> ! {
     kernel::run(Scheduling::STEADY, order)
 }
 
-async fn measure_all(world: &World, title: &str, nodes: &'static [NodeId], loads: &[Load]) {
+async fn measure_all(world: &World, title: &str, nodes: &'static [NodeIndex], loads: &[Load]) {
     for &node in nodes {
         world.hardware(node).make_steady();
         if nodes.len() > 1 {
@@ -83,7 +83,7 @@ async fn measure_all(world: &World, title: &str, nodes: &'static [NodeId], loads
     nodes.iter().for_each(|node| world.kill(*node));
 }
 
-async fn measure(world: &World, nodes: &'static [NodeId], load: &Load) -> Vec<meter::Work> {
+async fn measure(world: &World, nodes: &'static [NodeIndex], load: &Load) -> Vec<meter::Work> {
     let (mut clients, mut samples) = (Clients::open(world, nodes, load).await, Vec::new());
     let start_ms = (world.now_ms() + PERIOD_MS / 2).next_multiple_of(PERIOD_MS);
     world.sleep(start_ms - world.now_ms()).await;

@@ -9,12 +9,12 @@ use leveret_queue::account::Reason;
 use super::ledger::{MessageCopy, Removal, Step};
 use super::{Cause, Check, Checker, MessageId};
 use crate::workload::rules::{Rules, Strategy};
-use crate::workload::topology::{Kind, QueueId, Stage};
+use crate::workload::topology::{Kind, QueueIndex, Stage};
 
 impl Checker<'_> {
     /// The reason why `queue` may drop a dead letter that cannot move on, under these rules. With
     /// `None`, it must keep the letter.
-    pub(super) fn cause_to_drop(&self, queue: QueueId, rules: &Rules) -> Option<Cause> {
+    pub(super) fn cause_to_drop(&self, queue: QueueIndex, rules: &Rules) -> Option<Cause> {
         match rules.strategy {
             Some(Strategy::AtMostOnce) => Some(Cause::AtMostOnce),
             None if self.topology.queues[queue].kind == Kind::NonDurable => Some(Cause::NonDurable),
@@ -151,7 +151,7 @@ impl Checker<'_> {
     }
 
     /// The last removal of a message that no queue in the chain of `queue` stores.
-    pub(super) fn last_removal(&self, id: MessageId, queue: QueueId) -> Option<&Removal> {
+    pub(super) fn last_removal(&self, id: MessageId, queue: QueueIndex) -> Option<&Removal> {
         let chain = self.topology.locate(queue).1;
         let stages = || chain.clone().flat_map(|at| self.stages(at));
         let mut copies = stages().flat_map(|stage| self.ledger.copies_of(id, stage));

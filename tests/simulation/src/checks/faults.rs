@@ -2,7 +2,7 @@
 
 use leveret_bytes::ClusterFeature;
 
-use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
+use crate::world::{Disturbance, DisturbanceKind, NodeIndex, Stored, World};
 
 /// How long the effects of a fault outlast it: elections, reattaching consumers, returning shovels.
 const AFTERMATH_MS: u64 = 5000;
@@ -98,7 +98,7 @@ impl Faults {
     }
 
     /// Whether `node` ran and was reachable in this period, while other nodes may have ended.
-    pub(crate) fn spares(&self, node: NodeId, from_ms: u64, until_ms: u64) -> bool {
+    pub(crate) fn spares(&self, node: NodeIndex, from_ms: u64, until_ms: u64) -> bool {
         self.during(from_ms, until_ms).all(|it| {
             matches!(it.kind, DisturbanceKind::Planned | DisturbanceKind::Exit)
                 && (it.node != Some(node) || it.until_ms.saturating_add(RECONNECT_MS) < from_ms)
@@ -106,12 +106,12 @@ impl Faults {
     }
 
     /// Whether bytes between `node` and its clients may have been held back at this time.
-    pub(crate) fn delays_clients(&self, node: NodeId, at_ms: u64) -> bool {
+    pub(crate) fn delays_clients(&self, node: NodeIndex, at_ms: u64) -> bool {
         self.has_delayed_clients(node, at_ms, at_ms)
     }
 
     /// Like [`Self::delays_clients`], for any time in this period.
-    pub(crate) fn has_delayed_clients(&self, node: NodeId, from_ms: u64, until_ms: u64) -> bool {
+    pub(crate) fn has_delayed_clients(&self, node: NodeIndex, from_ms: u64, until_ms: u64) -> bool {
         self.during(from_ms, until_ms)
             .any(|it| it.kind == DisturbanceKind::ClientLink && it.node == Some(node))
     }

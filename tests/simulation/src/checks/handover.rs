@@ -12,7 +12,7 @@ use leveret_queue::account::Reason;
 use super::ledger::{MessageCopy, Step};
 use super::{Cause, Checker, MessageId, Verdict};
 use crate::workload::rules::Rules;
-use crate::workload::topology::{Entry, Inlet, Kind, Outlet, QueueId, Stage};
+use crate::workload::topology::{Entry, Inlet, Kind, Outlet, QueueIndex, Stage};
 
 /// A period in which a source offered a message to a queue.
 pub(super) struct Handover {
@@ -96,7 +96,7 @@ impl Checker<'_> {
         !matches!(stage, Stage::Inlet(_)) && (route.entry != Entry::Inlet || may_end)
     }
 
-    fn forwards(&self, id: MessageId, source: QueueId) -> Vec<Handover> {
+    fn forwards(&self, id: MessageId, source: QueueIndex) -> Vec<Handover> {
         let deliveries = self.history.deliveries_of(id);
         let settled = deliveries.filter(|it| it.queue == source && !it.is_refused);
         settled
@@ -144,7 +144,7 @@ impl Checker<'_> {
         before.iter().find_map(|source| source.ends_if_unroutable)
     }
 
-    fn dead_letters(&self, id: MessageId, source: QueueId) -> Vec<Handover> {
+    fn dead_letters(&self, id: MessageId, source: QueueIndex) -> Vec<Handover> {
         let before = LazyCell::new(|| self.handovers(id, Stage::Queue(source)));
         let handover = |copy: &MessageCopy| {
             let (from_ms, until_ms) = (copy.discard?.0, self.gone_ms(copy));

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::workload::rules::KEY_HEADERS;
-use crate::workload::topology::{QueueId, Stage};
-use crate::world::NodeId;
+use crate::workload::topology::{QueueIndex, Stage};
+use crate::world::NodeIndex;
 
 /// An index into [`History::messages`]. A publisher's ids rise.
 pub(crate) type MessageId = usize;
@@ -14,7 +14,7 @@ pub(crate) type ConnectionId = usize;
 
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionRecord {
-    pub(crate) node: NodeId,
+    pub(crate) node: NodeIndex,
     pub(crate) opened_ms: u64,
     /// When the client began to close the connection, or dropped it.
     pub(crate) ended_ms: Option<u64>,
@@ -26,7 +26,7 @@ pub(crate) struct ConnectionRecord {
     /// When and how the broker ended the connection or failed to reply.
     pub(crate) failure: Option<(u64, String)>,
     /// The queue that it reads, by a subscription or with `basic.get`.
-    pub(crate) reads: Option<QueueId>,
+    pub(crate) reads: Option<QueueIndex>,
     pub(crate) has_automatic_acks: bool,
     /// Its consumer takes the redelivered flag from AMQP 1.0's `first-acquirer`.
     pub(crate) is_amqp10: bool,
@@ -60,7 +60,7 @@ impl ConnectionRecord {
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscription {
-    pub(crate) queue: QueueId,
+    pub(crate) queue: QueueIndex,
     pub(crate) prefetch: usize,
     /// The offset at which the reader of a stream asked to start.
     pub(crate) from_offset: Option<u64>,
@@ -161,7 +161,7 @@ pub(crate) struct Settlement {
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {
     pub(crate) message: MessageId,
-    pub(crate) queue: QueueId,
+    pub(crate) queue: QueueIndex,
     pub(crate) connection: ConnectionId,
     pub(crate) at_ms: u64,
     pub(crate) is_redelivered: bool,
@@ -171,7 +171,7 @@ pub(crate) struct Delivery {
     pub(crate) unsettled: usize,
     pub(crate) offset: Option<u64>,
     /// The queues and reasons in `x-death`.
-    pub(crate) deaths: Vec<(QueueId, String)>,
+    pub(crate) deaths: Vec<(QueueIndex, String)>,
     pub(crate) settlement: Option<Settlement>,
     /// The consumer requeued it with `basic.reject`, which counts towards every delivery limit.
     pub(crate) has_failed: bool,
@@ -237,7 +237,7 @@ impl Period {
 
 #[derive(Debug)]
 pub(crate) struct PolicyChange {
-    pub(crate) queue: QueueId,
+    pub(crate) queue: QueueIndex,
     /// An index into the queue's policies.
     pub(crate) policy: usize,
     pub(crate) requested_ms: u64,
@@ -248,7 +248,7 @@ pub(crate) struct PolicyChange {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// The lowest replica count that a move has asked for, for a queue or its delay queue.
-    pub(crate) fewest_replicas: std::collections::BTreeMap<QueueId, usize>,
+    pub(crate) fewest_replicas: std::collections::BTreeMap<QueueIndex, usize>,
     pub(crate) connections: Vec<ConnectionRecord>,
     pub(crate) messages: Vec<Message>,
     /// The deliveries of one connection are in their order of arrival.
@@ -268,9 +268,9 @@ pub(crate) struct History {
     /// its last batch after consumers have got later messages.
     pub(crate) failed_moves: Vec<Period>,
     /// The queues in which a job may have reserved messages.
-    pub(crate) reserved: BTreeSet<QueueId>,
+    pub(crate) reserved: BTreeSet<QueueIndex>,
     /// The queues in which a consumer has named a delivery time.
-    pub(crate) timed: BTreeSet<QueueId>,
+    pub(crate) timed: BTreeSet<QueueIndex>,
 }
 
 type Occurred = fn(&History) -> bool;
@@ -301,7 +301,7 @@ pub(crate) const OUTCOMES: [(&str, Occurred); 9] = [
 ];
 
 impl History {
-    pub(crate) fn failed_moves_of(&self, queue: QueueId) -> impl Iterator<Item = &Period> {
+    pub(crate) fn failed_moves_of(&self, queue: QueueIndex) -> impl Iterator<Item = &Period> {
         let moves = self.failed_moves.iter();
         moves.filter(move |period| period.stage == Stage::Queue(queue))
     }

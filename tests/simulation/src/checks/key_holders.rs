@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::faults::TRANSIT_MS;
 use super::readiness::FAILOVER_MS;
 use super::{Check, Checked, Checker, ConnectionRecord, Delivery};
-use crate::workload::topology::{QueueId, Stage};
+use crate::workload::topology::{QueueIndex, Stage};
 
 impl Checker<'_> {
     pub(super) fn check_key_holders(&self) -> Checked {
         let is_limited =
-            |id: QueueId| self.topology.queues[id].may(|it| it.key_concurrency().is_some());
+            |id: QueueIndex| self.topology.queues[id].may(|it| it.key_concurrency().is_some());
         for connection in self
             .history
             .connections
@@ -29,7 +29,7 @@ impl Checker<'_> {
                 .filter(|it| is_limited(it.queue)),
         );
         deliveries.sort_by_key(|it| it.at_ms);
-        let mut held = BTreeMap::<QueueId, Vec<&Delivery>>::new();
+        let mut held = BTreeMap::<QueueIndex, Vec<&Delivery>>::new();
         for delivery in deliveries {
             let held = held.entry(delivery.queue).or_default();
             held.push(delivery);
@@ -43,7 +43,7 @@ impl Checker<'_> {
 
     fn judge_automatic_acks(
         &self,
-        queue: QueueId,
+        queue: QueueIndex,
         connection: &ConnectionRecord,
     ) -> Result<(), Check> {
         let answered_ms = match &connection.subscription {

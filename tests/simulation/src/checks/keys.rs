@@ -11,7 +11,7 @@ use super::faults::TRANSIT_MS;
 use super::ledger::{Action, CopyId, MessageCopy, Transition};
 use super::{Check, Checked, Checker, Excuse};
 use crate::workload::rules::{KeyRules, Precedence, Rules};
-use crate::workload::topology::{Kind, QueueId, Stage};
+use crate::workload::topology::{Kind, QueueIndex, Stage};
 
 /// One leader's view of one queue.
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct Leader<'a> {
 
 /// A delivery, and what the model knows just before it.
 struct Turn<'a> {
-    queue: QueueId,
+    queue: QueueIndex,
     delivery: &'a Transition,
     leader: &'a Leader<'a>,
     /// The copies that any leader has delivered.
@@ -48,7 +48,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn replay_keys(&self, queue: QueueId) -> Checked {
+    fn replay_keys(&self, queue: QueueIndex) -> Checked {
         let copies = &self.ledger.copies;
         let mut leaders = BTreeMap::<usize, Leader<'_>>::new();
         let mut delivered = BTreeSet::new();
@@ -98,7 +98,7 @@ impl Checker<'_> {
     /// of 1, those of its key.
     fn take_awaited_acks(
         &self,
-        queue: QueueId,
+        queue: QueueIndex,
         leader: &mut Leader<'_>,
         delivery: &Transition,
     ) -> Vec<CopyId> {
@@ -237,7 +237,7 @@ impl Checker<'_> {
     }
 
     /// Whether the queue may have rebuilt its index or emptied its token buckets in this period.
-    fn may_have_reset(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> bool {
+    fn may_have_reset(&self, queue: QueueIndex, from_ms: u64, until_ms: u64) -> bool {
         let stage = Stage::Queue(queue);
         let mut takeovers = self.ledger.takeovers.iter();
         // A new leader delivers only once the consumers have reattached.
@@ -248,7 +248,7 @@ impl Checker<'_> {
     /// Whether a purge or a change of the rules may have reset the key index in this period.
     pub(super) fn may_have_changed_index(
         &self,
-        queue: QueueId,
+        queue: QueueIndex,
         from_ms: u64,
         until_ms: u64,
     ) -> bool {

@@ -17,7 +17,7 @@ use leveret_queue::{Message, Seq};
 use super::MessageId;
 use crate::kernel::{self, Process};
 use crate::workload::topology::{Stage, VHOST};
-use crate::world::{NodeId, OUTSIDE};
+use crate::world::{NodeIndex, OUTSIDE};
 
 thread_local! {
     static LEDGER: RefCell<Ledger> = RefCell::default();
@@ -125,7 +125,7 @@ pub(super) struct Removal {
     pub(super) message: Option<MessageId>,
     pub(super) body_bytes: u64,
     pub(super) at_ms: u64,
-    pub(super) node: NodeId,
+    pub(super) node: NodeIndex,
     pub(super) reason: Reason,
     pub(super) step: Step,
     /// The copy's state and the queue's length, just before.
@@ -206,7 +206,7 @@ pub(crate) struct Ledger {
     declarations_ms: BTreeMap<String, BTreeMap<u64, u64>>,
     /// The lifetime of each of the broker's queue ids.
     ids: BTreeMap<u64, usize>,
-    machines: BTreeMap<(NodeId, u64), Machine>,
+    machines: BTreeMap<(NodeIndex, u64), Machine>,
     last_begun_ms: BTreeMap<Stage, u64>,
     repeated_deletions: Vec<(Stage, u64)>,
     deletions_after_return: Vec<(Stage, u64)>,
@@ -217,18 +217,18 @@ pub(crate) struct Ledger {
     machines_begun: usize,
     newest_machines: BTreeMap<Stage, usize>,
     /// The nodes on which `check --repair` may have given up entries.
-    repaired: BTreeSet<NodeId>,
+    repaired: BTreeSet<NodeIndex>,
     is_closed: bool,
 }
 
 /// Starts to record the events of all nodes.
 pub(crate) fn install() {
     history::observe(|queue, event| {
-        when_open(|ledger, node| ledger.record(kernel::now_ms(), node, queue, event));
+        when_open(|ledger, node| ledger.record(kernel::now_ms(), node, queue.0, event));
     });
 }
 
-fn when_open(record: impl FnOnce(&mut Ledger, NodeId)) {
+fn when_open(record: impl FnOnce(&mut Ledger, NodeIndex)) {
     let node = Process::current().machine;
     LEDGER.with_borrow_mut(|ledger| {
         if node != OUTSIDE && !ledger.is_closed {
@@ -238,14 +238,14 @@ fn when_open(record: impl FnOnce(&mut Ledger, NodeId)) {
 }
 
 /// Call when a node starts as a member. If it ran on a lone copy before, it has set that aside.
-pub(crate) fn note_member_start(node: NodeId) {
+pub(crate) fn note_member_start(node: NodeIndex) {
     if super::raft::is_lone_copy(node) {
         LEDGER.with_borrow_mut(|ledger| ledger.set_lone_copy_aside(node));
     }
 }
 
 /// Call when `check --repair` has run on a node.
-pub(crate) fn note_repair(node: NodeId) {
+pub(crate) fn note_repair(node: NodeIndex) {
     LEDGER.with_borrow_mut(|ledger| ledger.repaired.insert(node));
 }
 
@@ -369,7 +369,7 @@ impl Ledger {
     /// A copy that `node` removed or brought back on its lone copy is stored only if the newest leader
     /// among the other nodes still has it. If none of them has led its queue, the removal is undone.
     /// The numbers that `node` reused name the cluster's copies.
-    pub(super) fn set_lone_copy_aside(&mut self, node: NodeId) {
+    pub(super) fn set_lone_copy_aside(&mut self, node: NodeIndex) {
         for (seq, of_cluster, own) in self.reused_alone.drain(..).rev() {
             let numbers = &mut self.lifetimes[self.copies[own].lifetime].copies;
             if numbers.get(&seq) == Some(&own) {
@@ -400,7 +400,7 @@ impl Ledger {
         }
     }
 
-    pub(super) fn record(&mut self, at_ms: u64, node: NodeId, queue: u64, event: Event<'_>) {
+    pub(super) fn record(&mut self, at_ms: u64, node: NodeIndex, queue: u64, event: Event<'_>) {
         match event {
             Event::Hold(hold) => return self.record_hold(at_ms, node, queue, hold),
             Event::Overhead(count) => return self.check_overhead(node, queue, count),
@@ -430,7 +430,7 @@ impl Ledger {
         self.machines.insert((node, queue), machine);
     }
 
-    pub(super) fn record_hold(&mut self, at_ms: u64, node: NodeId, queue: u64, hold: Hold) {
+    pub(super) fn record_hold(&mut self, at_ms: u64, node: NodeIndex, queue: u64, hold: Hold) {
         let (Some(&lifetime), Some(machine)) =
             (self.ids.get(&queue), self.machines.get(&(node, queue)))
         else {
@@ -471,7 +471,7 @@ impl Ledger {
     }
 
     /// Undoes the takeover of a machine that stops without any proof that it has led.
-    fn end_takeover(&mut self, node: NodeId, queue: u64, hold: Hold) {
+    fn end_takeover(&mut self, node: NodeIndex, queue: u64, hold: Hold) {
         if let Some(machine) = self.machines.get_mut(&(node, queue))
             && let Some(displaced) = machine.displaced.take()
             && matches!(hold, Hold::Paused)
@@ -532,7 +532,7 @@ struct Change<'a> {
     stage: Stage,
     lifetime: usize,
     at_ms: u64,
-    node: NodeId,
+    node: NodeIndex,
 }
 
 impl Change<'_> {

@@ -10,7 +10,7 @@ use leveret_queue::account::Reason;
 
 use super::ledger::MessageCopy;
 use super::{Cause, Check, Checked, Checker, Delivery, Excuse, MessageId, Outcome};
-use crate::workload::topology::{Chain, Entry, Inlet, LONG_MS, Queue, QueueId, Stage};
+use crate::workload::topology::{Chain, Entry, Inlet, LONG_MS, Queue, QueueIndex, Stage};
 
 /// The age at which a message with a short delay can wait only because of a wrong clock.
 const OVERDUE_MS: u64 = 40_000;
@@ -21,9 +21,9 @@ enum Fate {
     Ended(Cause),
     Excused(Excuse),
     /// It waits in the delayed exchange of this queue beyond the end of the run.
-    Delayed(QueueId),
+    Delayed(QueueIndex),
     /// It should have reached a consumer of this queue, or the queue after it.
-    Missing(QueueId),
+    Missing(QueueIndex),
 }
 
 impl Checker<'_> {
@@ -74,7 +74,7 @@ impl Checker<'_> {
     }
 
     /// The messages that the broker still owes, each with the queue at which it is expected.
-    pub(crate) fn missing(&self) -> Vec<(MessageId, QueueId)> {
+    pub(crate) fn missing(&self) -> Vec<(MessageId, QueueIndex)> {
         let missing = |(id, fate)| match fate {
             Fate::Missing(queue) => Some((id, queue)),
             _ => None,
@@ -83,7 +83,7 @@ impl Checker<'_> {
     }
 
     /// The number of stored copies that have to leave their queues for these messages to arrive.
-    pub(crate) fn backlog(&self, missing: &[(MessageId, QueueId)]) -> usize {
+    pub(crate) fn backlog(&self, missing: &[(MessageId, QueueIndex)]) -> usize {
         let mut newest_ms = BTreeMap::new();
         for &(id, queue) in missing {
             let chain = self.topology.locate(queue).1;
@@ -109,7 +109,7 @@ impl Checker<'_> {
 
     /// The deliveries that movers have brought from the queues of these messages into the next ones.
     /// The backlog does not show them if the source is a stream, or has requeued them at a timeout.
-    pub(crate) fn moved(&self, missing: &[(MessageId, QueueId)]) -> usize {
+    pub(crate) fn moved(&self, missing: &[(MessageId, QueueIndex)]) -> usize {
         let mut moved = 0;
         for source in BTreeSet::from_iter(missing.iter().map(|it| it.1)) {
             if !self.topology.has_mover(source) {
@@ -151,7 +151,7 @@ impl Checker<'_> {
     }
 
     /// The unconfirmed atomic units that a delivery proves to be stored, each with a chain's head.
-    fn proven_stored(&self) -> BTreeSet<(MessageId, QueueId)> {
+    fn proven_stored(&self) -> BTreeSet<(MessageId, QueueIndex)> {
         let head = |delivery: &Delivery| self.topology.locate(delivery.queue).1.start;
         let is_proof = |delivery: &&Delivery| {
             let message = &self.history.messages[delivery.message];
@@ -166,7 +166,7 @@ impl Checker<'_> {
     }
 
     /// The queues, including the broker's own, through which a message enters `queue`.
-    pub(super) fn stages(&self, queue: QueueId) -> impl Iterator<Item = Stage> {
+    pub(super) fn stages(&self, queue: QueueIndex) -> impl Iterator<Item = Stage> {
         let (route, chain) = self.topology.locate(queue);
         let has_link =
             queue == chain.start && self.topology.routes[route].entry == Entry::Federated;
@@ -245,7 +245,7 @@ impl Checker<'_> {
     }
 
     /// The fate of a message that has not ended in `queues`, and was last seen at `last`.
-    fn excuse(&self, id: MessageId, queues: Chain, last: QueueId) -> Fate {
+    fn excuse(&self, id: MessageId, queues: Chain, last: QueueIndex) -> Fate {
         let message = &self.history.messages[id];
         for at in queues {
             let copies = || self.stages(at).flat_map(|it| self.ledger.copies_of(id, it));

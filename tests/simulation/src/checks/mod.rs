@@ -36,7 +36,7 @@ pub(crate) use history::{
 };
 
 use self::ledger::Ledger;
-use crate::workload::topology::{Entry, Inlet, Kind, QueueId, Topology};
+use crate::workload::topology::{Entry, Inlet, Kind, QueueIndex, Topology};
 use crate::world::Stored;
 
 /// The removals of one message in one queue that a failure lists.
@@ -93,7 +93,7 @@ impl Checker<'_> {
     }
 
     /// Whether a fault may have destroyed the message or its ack in `id`, or on the way into it.
-    fn may_have_lost(&self, message: &Message, id: QueueId) -> bool {
+    fn may_have_lost(&self, message: &Message, id: QueueIndex) -> bool {
         let (queue, default) = (&self.topology.queues[id], self.topology.default_replicas);
         let is_persistent = !(self.faults.is_standalone && message.is_transient);
         let lost = |durable, replicas| {
@@ -113,12 +113,12 @@ impl Checker<'_> {
     }
 
     /// Like [`Self::may_have_lost`], for all queues of the chain up to `id`.
-    fn may_have_lost_before(&self, message: &Message, id: QueueId) -> bool {
+    fn may_have_lost_before(&self, message: &Message, id: QueueIndex) -> bool {
         (self.topology.locate(id).1.start..=id).any(|id| self.may_have_lost(message, id))
     }
 
     /// A failure with everything that is known of `messages` in the chain of `queue`.
-    fn violation(&self, check: Check, queue: QueueId, messages: &[MessageId]) -> Violation {
+    fn violation(&self, check: Check, queue: QueueIndex, messages: &[MessageId]) -> Violation {
         let (route, chain) = self.topology.locate(queue);
         let mut lines = vec![format!(
             "messages {messages:?} at q{queue} of {:?}",

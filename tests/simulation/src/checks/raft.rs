@@ -8,14 +8,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use leveret_cluster::is_durable;
 use leveret_cluster::raft::types::generation_of;
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
 use super::{Check, Checked, Violation};
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 /// The target of those events.
 pub(crate) const TARGET: &str = "leveret_raft_history";
@@ -24,20 +24,20 @@ thread_local! {
     static FACTS: RefCell<Facts> = RefCell::default();
     /// The metadata index of the latest change of nodes, and the stale sessions after it.
     static STALE_SESSIONS: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
-    static LONE_COPY: Cell<Option<NodeId>> = const { Cell::new(None) };
+    static LONE_COPY: Cell<Option<NodeIndex>> = const { Cell::new(None) };
 }
 
 /// Names the node that runs on a copy from when it was the only member. Such a node elects itself
 /// before a peer reaches it, and then sets that history aside.
-pub(crate) fn set_lone_copy(node: Option<NodeId>) {
+pub(crate) fn set_lone_copy(node: Option<NodeIndex>) {
     LONE_COPY.set(node);
 }
 
-pub(super) fn is_lone_copy(node: NodeId) -> bool {
+pub(super) fn is_lone_copy(node: NodeIndex) -> bool {
     LONE_COPY.get() == Some(node)
 }
 
-pub(crate) fn observe(node: NodeId, event: &Event<'_>) -> Checked {
+pub(crate) fn observe(node: NodeIndex, event: &Event<'_>) -> Checked {
     if is_lone_copy(node) {
         return Ok(());
     }
@@ -69,12 +69,12 @@ fn require(check: Check, holds: bool, detail: impl FnOnce() -> String) -> Checke
 }
 
 /// Records that `node` may have lost its logs of non-durable groups.
-pub(crate) fn note_power_cut(node: NodeId) {
+pub(crate) fn note_power_cut(node: NodeIndex) {
     FACTS.with_borrow_mut(|facts| facts.note_power_cut(node));
 }
 
 /// Drops the facts that no other node is sure to have, because `node` has lost data.
-pub(crate) fn forget(node: NodeId) {
+pub(crate) fn forget(node: NodeIndex) {
     FACTS.with_borrow_mut(|facts| facts.forget(node));
 }
 
@@ -84,13 +84,13 @@ pub(crate) fn forget_all() {
 }
 
 /// Records that `node` has left the cluster, so that no member can get its entries any more.
-pub(crate) fn note_removal(node: NodeId) {
+pub(crate) fn note_removal(node: NodeIndex) {
     FACTS.with_borrow_mut(|facts| facts.note_removal(node));
 }
 
 /// Records that a fault has destroyed the record of a vote. The node reports a vote some time
 /// after its fsync, so that report may still come.
-pub(crate) fn note_destroyed_vote(node: NodeId, group: u64, term: u64) {
+pub(crate) fn note_destroyed_vote(node: NodeIndex, group: u64, term: u64) {
     FACTS.with_borrow_mut(|facts| facts.destroyed_votes.insert((node, group, term)));
 }
 
@@ -144,7 +144,7 @@ impl Visit for Report {
 enum Subject {
     LeaderOfTerm(u64),
     EntryAtIndex(u64),
-    VoteOf(NodeId),
+    VoteOf(NodeIndex),
     IndexOf(CommandId),
 }
 
@@ -154,9 +154,9 @@ struct Fact {
     /// The leader, the entry's checksum, or the command's index.
     value: u64,
     /// The nodes that are sure to have the fact.
-    witnesses: BTreeSet<NodeId>,
+    witnesses: BTreeSet<NodeIndex>,
     /// The holders that lost data after the fact arose.
-    damaged: BTreeSet<NodeId>,
+    damaged: BTreeSet<NodeIndex>,
 }
 
 /// The facts of each group and generation.
@@ -165,13 +165,13 @@ struct Facts {
     known: BTreeMap<(u64, u32, Subject), Fact>,
     /// The term and index of the last entry that each holder of a group and generation has applied
     /// since it lost data.
-    applied: BTreeMap<(NodeId, u64, u32), Option<(u64, u64)>>,
+    applied: BTreeMap<(NodeIndex, u64, u32), Option<(u64, u64)>>,
     /// The node, group and term of each vote that a fault has destroyed since the node's start.
-    destroyed_votes: BTreeSet<(NodeId, u64, u64)>,
+    destroyed_votes: BTreeSet<(NodeIndex, u64, u64)>,
 }
 
 impl Facts {
-    fn add(&mut self, node: NodeId, report: &Report) -> Checked {
+    fn add(&mut self, node: NodeIndex, report: &Report) -> Checked {
         let holder = (node, report.group, generation_of(report.member));
         self.applied.entry(holder).or_default();
         if let Some(is_read) = report.is_read {
@@ -208,7 +208,7 @@ impl Facts {
         Ok(())
     }
 
-    fn add_vote(&mut self, node: NodeId, report: &Report, is_read: bool) -> Checked {
+    fn add_vote(&mut self, node: NodeIndex, report: &Report, is_read: bool) -> Checked {
         let key = (
             report.group,
             generation_of(report.member),
@@ -223,7 +223,7 @@ impl Facts {
         {
             return Ok(());
         }
-        if !is_read && is_durable(report.group as u32) {
+        if !is_read && is_durable(GroupId(report.group as u32)) {
             let vote = Fact {
                 term: report.term,
                 value: report.member.0,
@@ -241,15 +241,15 @@ impl Facts {
 
     /// Power cuts alone never change a fact. An entry or election without witnesses is gone only if
     /// a node also loses data: later, or earlier without having caught up since.
-    fn note_power_cut(&mut self, node: NodeId) {
+    fn note_power_cut(&mut self, node: NodeIndex) {
         self.known.retain(|(group, generation, subject), fact| {
             let (term, index) = match subject {
-                _ if is_durable(*group as u32) => return true,
+                _ if is_durable(GroupId(*group as u32)) => return true,
                 Subject::EntryAtIndex(index) => (0, *index),
                 Subject::LeaderOfTerm(term) => (*term, 0),
                 _ => return true,
             };
-            let has_caught_up = |holder: &NodeId| {
+            let has_caught_up = |holder: &NodeIndex| {
                 let applied = self.applied[&(*holder, *group, *generation)];
                 applied.is_some_and(|it| it.0 >= term && it.1 >= index)
             };
@@ -259,13 +259,13 @@ impl Facts {
     }
 
     /// A removal alone never changes a fact.
-    fn note_removal(&mut self, node: NodeId) {
+    fn note_removal(&mut self, node: NodeIndex) {
         for fact in self.known.values_mut() {
             fact.witnesses.remove(&node);
         }
     }
 
-    fn forget(&mut self, node: NodeId) {
+    fn forget(&mut self, node: NodeIndex) {
         self.known.retain(|(group, generation, _), fact| {
             fact.witnesses.remove(&node);
             if let Some(applied) = self.applied.get_mut(&(node, *group, *generation)) {
@@ -279,6 +279,7 @@ impl Facts {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::NodeId;
     use leveret_cluster::raft::types::member_of;
 
     use super::*;
@@ -290,10 +291,10 @@ mod tests {
             ..Report::default()
         };
         let mut facts = Facts::default();
-        facts.add(1, &leader(0, 1)).unwrap();
-        facts.add(2, &leader(0, 1)).unwrap();
-        facts.add(3, &leader(0, 3)).unwrap_err();
-        facts.add(3, &leader(1, 3)).unwrap();
+        facts.add(1, &leader(0, NodeId(1))).unwrap();
+        facts.add(2, &leader(0, NodeId(1))).unwrap();
+        facts.add(3, &leader(0, NodeId(3))).unwrap_err();
+        facts.add(3, &leader(1, NodeId(3))).unwrap();
     }
 
     #[test]
@@ -386,13 +387,17 @@ mod tests {
                 ..Report::default()
             };
             let mut facts = Facts::default();
-            facts.add(1, &leader(5, 1)).unwrap();
-            facts.add(2, &leader(6, 2)).unwrap();
+            facts.add(1, &leader(5, NodeId(1))).unwrap();
+            facts.add(2, &leader(6, NodeId(2))).unwrap();
             if is_damaged {
                 facts.forget(1);
             }
             facts.note_power_cut(2);
-            assert_eq!(facts.add(3, &leader(6, 3)).is_ok(), is_lost, "{group}");
+            assert_eq!(
+                facts.add(3, &leader(6, NodeId(3))).is_ok(),
+                is_lost,
+                "{group}"
+            );
         }
     }
 

@@ -8,7 +8,7 @@ use super::ledger::MessageCopy;
 use super::removals::PROTECTED_MS;
 use super::{Checker, ConnectionId, ConnectionRecord, Subscription};
 use crate::workload::rules::{KeyRules, Rate};
-use crate::workload::topology::{QueueId, Stage};
+use crate::workload::topology::{QueueIndex, Stage};
 
 /// The time that a change of leader may add to a delivery's way.
 pub(super) const FAILOVER_MS: u64 = 3000;
@@ -19,7 +19,7 @@ impl Checker<'_> {
     /// The connections that have subscribed to `queue`.
     pub(super) fn subscribers(
         &self,
-        queue: QueueId,
+        queue: QueueIndex,
     ) -> impl Iterator<Item = (ConnectionId, &ConnectionRecord, &Subscription)> {
         let connections = self.history.connections.iter().enumerate();
         connections.filter_map(move |(id, connection)| {
@@ -30,7 +30,7 @@ impl Checker<'_> {
 
     /// Whether a consumer has been ready since a recent change of the queue's leader. A wait for a
     /// key or a rate then counts as the broker's own.
-    fn follows_takeover(&self, queue: QueueId, at_ms: u64) -> bool {
+    fn follows_takeover(&self, queue: QueueIndex, at_ms: u64) -> bool {
         self.ledger.takeovers.iter().any(|&(stage, began_ms)| {
             stage == Stage::Queue(queue)
                 && (began_ms..began_ms + PROTECTED_MS).contains(&at_ms)
@@ -42,7 +42,7 @@ impl Checker<'_> {
     /// consumer does not protect it then.
     pub(super) fn may_be_held_back(
         &self,
-        queue: QueueId,
+        queue: QueueIndex,
         copy: &MessageCopy,
         from_ms: u64,
         until_ms: u64,
@@ -86,7 +86,7 @@ impl Checker<'_> {
 
     /// The free prefetch slots that one consumer of `queue` had throughout this period, if the
     /// queue had a consumer that no fault excuses.
-    pub(super) fn free_slots(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> Option<u64> {
+    pub(super) fn free_slots(&self, queue: QueueIndex, from_ms: u64, until_ms: u64) -> Option<u64> {
         let transit_ms = if self.faults.is_calm(from_ms, until_ms) {
             TRANSIT_MS
         } else {

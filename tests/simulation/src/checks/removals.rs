@@ -26,7 +26,7 @@ use super::faults::TRANSIT_MS;
 use super::ledger::{Lifetime, MessageCopy, Removal, State, Step};
 use super::{Check, Checked, Checker, Delivery, Excuse, MessageId, Period, Verdict};
 use crate::workload::rules::Rules;
-use crate::workload::topology::{Inlet, Outlet, QueueId, Stage};
+use crate::workload::topology::{Inlet, Outlet, QueueIndex, Stage};
 use crate::world::DisturbanceKind;
 
 /// A ready consumer protects a message for 10 s at most. The model judges a second less.
@@ -104,7 +104,7 @@ impl Checker<'_> {
     }
 
     /// The queue, if its consumers protect its messages.
-    fn consumed_queue(&self, stage: Stage) -> Option<QueueId> {
+    fn consumed_queue(&self, stage: Stage) -> Option<QueueIndex> {
         match stage {
             Stage::Queue(queue) if !self.is_stream(stage) => Some(queue),
             _ => None,
@@ -427,7 +427,7 @@ impl Checker<'_> {
     }
 
     /// Whether a consumer has acked the message, without passing it on.
-    pub(super) fn is_consumed(&self, id: MessageId, queue: QueueId) -> bool {
+    pub(super) fn is_consumed(&self, id: MessageId, queue: QueueIndex) -> bool {
         let mut deliveries = self.history.deliveries_of(id);
         !self.topology.queues[queue].is_stream()
             && deliveries.any(|it| it.queue == queue && it.verdict() == Some(Verdict::Ack))

@@ -2,7 +2,7 @@
 
 use super::faults::TRANSIT_MS;
 use super::{Check, Checked, Checker, Delivery, Excuse, Message, Verdict};
-use crate::workload::topology::{Entry, Inlet, Outlet, Queue, QueueId, Stage};
+use crate::workload::topology::{Entry, Inlet, Outlet, Queue, QueueIndex, Stage};
 
 /// The time in which a healthy broker makes an ack, or a shovel's offset, durable.
 const DURABLE_MS: u64 = 2000;
@@ -40,7 +40,7 @@ impl Checker<'_> {
     }
 
     /// How the message can be duplicated up to the queue `to`, and how many copies clients sent.
-    pub(super) fn duplicates(&self, id: usize, to: QueueId) -> (Duplicates, usize) {
+    pub(super) fn duplicates(&self, id: usize, to: QueueIndex) -> (Duplicates, usize) {
         let message = &self.history.messages[id];
         let (mut copies, mut is_dead_letter) = (message.publishes.len(), false);
         let mut level = match self.topology.routes[message.route].entry {
@@ -122,7 +122,7 @@ impl Checker<'_> {
     fn judge_repeats(
         &self,
         message: &Message,
-        id: QueueId,
+        id: QueueIndex,
         deliveries: &[&Delivery],
     ) -> Result<(), Check> {
         let queue = &self.topology.queues[id];

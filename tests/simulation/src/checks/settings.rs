@@ -6,11 +6,11 @@
 use super::faults::TRANSIT_MS;
 use super::{Checker, PolicyChange};
 use crate::workload::rules::Rules;
-use crate::workload::topology::{QueueId, Stage};
+use crate::workload::topology::{QueueIndex, Stage};
 
 impl Checker<'_> {
     /// The rules that `queue` may have had at some time in this period.
-    pub(super) fn rules(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> Vec<Rules> {
+    pub(super) fn rules(&self, queue: QueueIndex, from_ms: u64, until_ms: u64) -> Vec<Rules> {
         let all = self.history.policy_changes.iter();
         let changes = Vec::from_iter(all.filter(|it| it.queue == queue));
         let queue = &self.topology.queues[queue];
@@ -28,7 +28,7 @@ impl Checker<'_> {
     /// The setting that `read` selects, if `queue` had the same one throughout this period.
     pub(super) fn constant<T: PartialEq>(
         &self,
-        queue: QueueId,
+        queue: QueueIndex,
         from_ms: u64,
         until_ms: u64,
         read: impl Fn(Rules) -> Option<T>,
@@ -61,7 +61,7 @@ impl Checker<'_> {
     }
 
     /// Whether a queue on the way to `queue`, or one beside it in the route, was ever absent.
-    pub(super) fn is_rewired(&self, queue: QueueId) -> bool {
+    pub(super) fn is_rewired(&self, queue: QueueIndex) -> bool {
         let route = self.topology.locate(queue).0;
         let mut absences = self.history.absences.iter();
         absences.any(|it| self.topology.route_of(it.stage) == route)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::ledger::Step;
 use super::{Check, Checked, Checker, Delivery, MessageId};
-use crate::workload::topology::{QueueId, Stage};
+use crate::workload::topology::{QueueIndex, Stage};
 
 impl Checker<'_> {
     pub(super) fn check_streams(&self) -> Checked {
@@ -41,7 +41,7 @@ impl Checker<'_> {
         })
     }
 
-    fn check_stream(&self, id: QueueId) -> Checked {
+    fn check_stream(&self, id: QueueIndex) -> Checked {
         let is_kept = |it: &&Delivery| {
             it.queue == id && !self.may_have_lost(&self.history.messages[it.message], id)
         };

@@ -4,7 +4,7 @@ use super::faults::TRANSIT_MS;
 use super::ledger::MessageCopy;
 use super::{Check, Checked, Checker, ConnectionRecord, Delivery};
 use crate::workload::rules::{Rules, Timeout};
-use crate::workload::topology::{QueueId, Stage};
+use crate::workload::topology::{QueueIndex, Stage};
 
 /// How late a timeout may act. A connection counts whole seconds, and checks every 250 ms.
 const LATENESS_MS: u64 = 1400 + TRANSIT_MS;
@@ -102,12 +102,12 @@ impl Checker<'_> {
                 || !self.exceeded_by_probes(holder, at_ms).is_empty())
     }
 
-    fn has_timeout(&self, queue: QueueId) -> bool {
+    fn has_timeout(&self, queue: QueueIndex) -> bool {
         self.topology.queues[queue].may(|it| it.timeout.is_some())
     }
 
     /// The timeouts that a delivery may exceed if it is held for this period.
-    fn exceeded(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> Vec<Timeout> {
+    fn exceeded(&self, queue: QueueIndex, from_ms: u64, until_ms: u64) -> Vec<Timeout> {
         let until_ms = until_ms.saturating_add(TRANSIT_MS);
         let exceeded = |rules: Rules| rules.timeout.filter(|it| from_ms + it.ms <= until_ms);
         if !self.topology.queues[queue].may(|it| exceeded(it).is_some()) {
@@ -165,7 +165,7 @@ impl Checker<'_> {
     }
 
     /// The times at which the copy was requeued after it had been held for a timeout.
-    pub(super) fn timeouts_ms(&self, queue: QueueId, copy: &MessageCopy) -> Vec<u64> {
+    pub(super) fn timeouts_ms(&self, queue: QueueIndex, copy: &MessageCopy) -> Vec<u64> {
         let is_late = |at_ms: &u64| {
             let sent_ms = copy.deliveries.iter().rfind(|ms| *ms < at_ms);
             sent_ms.is_some_and(|&ms| !self.exceeded(queue, ms, *at_ms).is_empty())
@@ -175,7 +175,12 @@ impl Checker<'_> {
 
     /// Whether a shovel or link in the chain of `queue` may have lost a message to a timeout in
     /// this period. It then passes messages on twice, or out of order.
-    pub(super) fn may_mover_time_out(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> bool {
+    pub(super) fn may_mover_time_out(
+        &self,
+        queue: QueueIndex,
+        from_ms: u64,
+        until_ms: u64,
+    ) -> bool {
         let period = from_ms.saturating_sub(TRANSIT_MS)..=until_ms;
         let chain = self.topology.locate(queue).1;
         let mut sources = chain.filter(|&id| self.topology.has_mover(id) && self.has_timeout(id));

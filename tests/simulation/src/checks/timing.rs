@@ -4,7 +4,7 @@ use leveret_queue::account::Reason;
 
 use super::ledger::Step;
 use super::{Check, Checked, Checker, Delivery, Excuse};
-use crate::workload::topology::{Inlet, QueueId, Stage};
+use crate::workload::topology::{Inlet, QueueIndex, Stage};
 
 /// The difference that healthy nodes leave between their clocks: 50 ms beyond a round trip.
 const CALM_TOLERANCE_MS: u64 = 60;
@@ -35,7 +35,7 @@ impl Checker<'_> {
     }
 
     /// Whether a requeued message may wait in `queue`, for a retry or for its delivery time.
-    pub(super) fn may_park(&self, queue: QueueId) -> bool {
+    pub(super) fn may_park(&self, queue: QueueIndex) -> bool {
         self.topology.queues[queue].may(|it| it.retry_ms.is_some())
             || self.history.timed.contains(&queue)
     }
@@ -50,7 +50,12 @@ impl Checker<'_> {
         }
     }
 
-    fn judge_death(&self, delivery: &Delivery, queue: QueueId, reason: &str) -> Result<(), Check> {
+    fn judge_death(
+        &self,
+        delivery: &Delivery,
+        queue: QueueIndex,
+        reason: &str,
+    ) -> Result<(), Check> {
         let reason = match reason {
             "expired" => Reason::Expired,
             "rejected" => Reason::Rejected,

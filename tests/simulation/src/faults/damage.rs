@@ -3,19 +3,20 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use leveret_bytes::Location;
 use leveret_cluster::METADATA_GROUP;
 use leveret_node::local_damage::offline::check_dir;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::offline::{Covered, read_watermark, survey};
 use leveret_storage::record::HEADER_BYTES;
-use leveret_storage::{Location, Record, RecordKind};
+use leveret_storage::{Record, RecordKind};
 
 use super::Fault;
 use crate::checks::{ledger, raft};
 use crate::disk::{JOURNAL_DIR, RESERVE_DIR};
 use crate::operator::ctl;
-use crate::world::{DATA_DIR, Event, NodeId, Outage, Role};
+use crate::world::{DATA_DIR, Event, NodeIndex, Outage, Role};
 
 /// The files that a start does not repair. The last holds the data version.
 const IDENTITY_FILES: [&str; 5] = [
@@ -172,14 +173,15 @@ impl Fault {
         let (world, mut peers) = (self.world.clone(), self.world.members());
         peers.retain(|peer| *peer != self.node);
         self.random.shuffle(&mut peers);
-        let crash = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(|node| world.crash(*node)));
+        let crash =
+            |nodes: &[NodeIndex]| Vec::from_iter(nodes.iter().map(|node| world.crash(*node)));
         let (lagging, current) = peers.split_at(peers.len() / 2);
         let _outages = crash(lagging);
         self.last().await;
         crash(current)
     }
 
-    fn flip_bit(&mut self, node: NodeId, path: &Path, bytes: Range<usize>) {
+    fn flip_bit(&mut self, node: NodeIndex, path: &Path, bytes: Range<usize>) {
         let bit = bytes.start * 8 + self.random.below(bytes.len().max(1) as u64 * 8) as usize;
         self.world
             .note(format_args!("fault: n{node} {path:?}, byte {}", bit / 8));
@@ -227,7 +229,7 @@ impl Fault {
                 && location.segment() == at.segment()
                 && (start..end).contains(&(location.offset() as usize))
             {
-                raft::note_destroyed_vote(self.node, header.group.into(), header.term);
+                raft::note_destroyed_vote(self.node, header.group.0.into(), header.term);
             }
         }
         Some(path)
@@ -257,9 +259,9 @@ impl Fault {
     }
 
     /// Damages one entry on each node, of which the next node has an intact copy.
-    fn damage_each(&mut self, nodes: &[NodeId]) -> Option<PathBuf> {
+    fn damage_each(&mut self, nodes: &[NodeIndex]) -> Option<PathBuf> {
         let id = |it: &Record| (it.header.group, it.header.index, it.header.term);
-        let entries = |node: &NodeId| {
+        let entries = |node: &NodeIndex| {
             let (mut records, _) = proven_records(&self.world.disk(*node));
             records.retain(|it| it.header.kind == RecordKind::Entry);
             records
@@ -284,7 +286,7 @@ impl Fault {
     }
 
     /// Scrubs the nodes. A node with the only copy of some data may need `leveret check --repair`.
-    async fn await_repair(&self, nodes: &[NodeId]) {
+    async fn await_repair(&self, nodes: &[NodeIndex]) {
         let world = &self.world;
         // Placed groups keep their single replica for a while after a cluster of one has grown.
         let has_only_copy = world.members().len() == 1
@@ -336,7 +338,7 @@ impl Fault {
         self.await_equal_replicas().await;
     }
 
-    async fn repair_offline(&self, node: NodeId) {
+    async fn repair_offline(&self, node: NodeIndex) {
         let _outage = self.world.crash(node);
         let repair = self.world.run_on(node, || {
             let mut text = Vec::new();

@@ -4,7 +4,7 @@ use super::{Fault, Kind, targets};
 use crate::checks::{ledger, raft};
 use crate::network;
 use crate::operator::{check_mirrors, ctl, restart_if_safe};
-use crate::world::{Event, NodeId, Role};
+use crate::world::{Event, NodeIndex, Role};
 
 /// Time without faults within which a repair must be complete, apart from rate-limited snapshots.
 const REPAIR_TIMEOUT_MS: u64 = 90_000;
@@ -113,7 +113,7 @@ impl Fault {
         let (name, mut random) = (world.name(node), self.random.fork());
         world.kill(node);
         self.insist("a node without its disk cannot be forgotten", async || {
-            let peer: NodeId = *random.pick(&peers).expect("two other members");
+            let peer: NodeIndex = *random.pick(&peers).expect("two other members");
             match ctl(&world, peer, &["forget_cluster_node", &name, "--force"]).await {
                 // An earlier attempt has succeeded.
                 Err(error) if error.contains("is no member of this cluster") => Ok(error),

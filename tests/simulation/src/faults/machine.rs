@@ -7,13 +7,13 @@ use tokio::sync::oneshot;
 
 use super::Fault;
 use crate::host::{Hardware, MEMORY_BYTES};
-use crate::world::{Event, NodeId, Outage, World};
+use crate::world::{Event, NodeIndex, Outage, World};
 
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 impl Fault {
     /// Ends the node between two polls, or just before one of its next disk operations.
-    pub(super) async fn end_process(&mut self, end: fn(&World, NodeId) -> Outage) {
+    pub(super) async fn end_process(&mut self, end: fn(&World, NodeIndex) -> Outage) {
         if self.random.one_in(2) {
             let (sender, halted) = oneshot::channel();
             self.world.hardware(self.node).halt = Some((self.random.skewed(1, 60), sender));
@@ -61,7 +61,11 @@ impl Fault {
     }
 
     /// Adds `amount` to a figure of some machines while the fault lasts. Returns those machines.
-    async fn raise(&mut self, amount: u64, figure: fn(&mut Hardware) -> &mut u64) -> Vec<NodeId> {
+    async fn raise(
+        &mut self,
+        amount: u64,
+        figure: fn(&mut Hardware) -> &mut u64,
+    ) -> Vec<NodeIndex> {
         let (nodes, name) = (self.some_nodes(), self.kind.name());
         self.world
             .note(format_args!("fault: {name} +{amount} on {nodes:?}"));
@@ -151,7 +155,7 @@ impl Fault {
         }
     }
 
-    fn step(&self, nodes: &[NodeId], ms: i64) {
+    fn step(&self, nodes: &[NodeIndex], ms: i64) {
         self.world.note(format_args!("fault: clocks step {ms} ms"));
         for &node in nodes {
             self.world.hardware(node).clock_offset_ms += ms;

@@ -15,7 +15,7 @@ use leveret_storage::disk::sim::SimDisk;
 
 use crate::random::Random;
 use crate::trace;
-use crate::world::{DisturbanceKind, NodeId, Plan, Role, World};
+use crate::world::{DisturbanceKind, NodeIndex, Plan, Role, World};
 
 /// The time for clients to reconnect between serial faults.
 const RECOVERY_MS: u64 = 500;
@@ -206,7 +206,7 @@ impl Faults {
     }
 }
 
-fn targets(world: &World) -> Vec<NodeId> {
+fn targets(world: &World) -> Vec<NodeIndex> {
     world.with_roles(&[Role::Joining, Role::Member, Role::Leaving])
 }
 
@@ -225,7 +225,7 @@ struct Fault {
     random: Random,
     shared: Rc<Shared>,
     kind: Kind,
-    node: NodeId,
+    node: NodeIndex,
     is_long: bool,
     /// A snapshot of the node's disk, and the number of members at its time.
     copy: Option<(SimDisk, usize)>,
@@ -296,7 +296,7 @@ impl Fault {
     }
 
     /// The fault's node with all others, with those of its zone, or with a random half.
-    fn several_nodes(&mut self) -> Vec<NodeId> {
+    fn several_nodes(&mut self) -> Vec<NodeIndex> {
         let (mut nodes, zones) = (targets(&self.world), self.world.plan().zones);
         match self.random.below(3) {
             0 => {}
@@ -307,7 +307,7 @@ impl Fault {
     }
 
     /// Usually the fault's node alone.
-    fn some_nodes(&mut self) -> Vec<NodeId> {
+    fn some_nodes(&mut self) -> Vec<NodeIndex> {
         if self.random.one_in(4) {
             self.several_nodes()
         } else {

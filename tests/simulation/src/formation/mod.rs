@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::checks::raft;
 use crate::operator::ctl;
 use crate::random::Random;
-use crate::world::{DATA_DIR, Event, NodeId, OUTSIDE, Plan, World};
+use crate::world::{DATA_DIR, Event, NodeIndex, OUTSIDE, Plan, World};
 use crate::{network, trace};
 use registry::Registry;
 
@@ -48,7 +48,7 @@ struct Formation {
     /// Absent if the nodes are pods.
     registry: Option<Rc<Registry>>,
     /// The pods with the cluster's data that have existed ever since the founder lost its disk.
-    witnesses: RefCell<BTreeSet<NodeId>>,
+    witnesses: RefCell<BTreeSet<NodeIndex>>,
 }
 
 pub(crate) fn start(mut random: Random) {
@@ -139,7 +139,7 @@ impl Formation {
             registry.is_flaky.set(random.one_in(2));
         }
         for _ in 0..random.between(1, 8) {
-            let node = random.between(1, world.nodes().len() as u64) as NodeId;
+            let node = random.between(1, world.nodes().len() as u64) as NodeIndex;
             match random.below(12) {
                 0..=3 => self.start_node(node),
                 4..=6 => world.nodes().into_iter().for_each(|n| self.start_node(n)),
@@ -157,7 +157,7 @@ impl Formation {
     /// that the old disk belonged to.
     async fn lose_disk(
         &self,
-        founder: NodeId,
+        founder: NodeIndex,
         is_forgotten: bool,
         random: &mut Random,
     ) -> Option<ClusterId> {
@@ -176,7 +176,7 @@ impl Formation {
             self.insist("a dead founder cannot be forgotten", forget)
                 .await;
         }
-        let exists = |node: &NodeId| network::with(|network| network.pods.contains(node));
+        let exists = |node: &NodeIndex| network::with(|network| network.pods.contains(node));
         let witnesses = self.clusters().into_keys().filter(exists).collect();
         self.witnesses.replace(witnesses);
         let (is_cut_off, are_stopped) = (random.one_in(4), !random.one_in(3));
@@ -197,13 +197,13 @@ impl Formation {
         lost
     }
 
-    fn start_node(&self, node: NodeId) {
+    fn start_node(&self, node: NodeIndex) {
         network::with(|network| network.pods.insert(node));
         self.world.start(node);
     }
 
     /// Kills a node. Its pod may be deleted too, and then has no address.
-    fn stop_node(&self, node: NodeId, is_deleted: bool) {
+    fn stop_node(&self, node: NodeIndex, is_deleted: bool) {
         self.world.kill(node);
         if is_deleted {
             self.world.note(format_args!("n{node} has no pod"));
@@ -213,7 +213,7 @@ impl Formation {
     }
 
     /// Sets the number of cuts on each link between `node` and another node.
-    fn cut_links(&self, node: NodeId, cuts: u64) {
+    fn cut_links(&self, node: NodeIndex, cuts: u64) {
         self.world.note(format_args!("n{node} has {cuts} cuts"));
         for other in self.world.nodes().into_iter().filter(|n| *n != node) {
             network::with(|network| {
@@ -244,7 +244,7 @@ impl Formation {
     }
 
     /// The cluster that each disk belongs to, if any.
-    fn clusters(&self) -> BTreeMap<NodeId, ClusterId> {
+    fn clusters(&self) -> BTreeMap<NodeIndex, ClusterId> {
         let dir = Path::new(DATA_DIR).join("cluster");
         let cluster = |node| {
             let identity = Identity::read(&self.world.disk(node), &dir).ok()??;
@@ -253,7 +253,7 @@ impl Formation {
         self.world.nodes().into_iter().filter_map(cluster).collect()
     }
 
-    fn is_standalone_broker(&self, node: NodeId) -> bool {
+    fn is_standalone_broker(&self, node: NodeIndex) -> bool {
         self.world.is_listening(node) && !self.clusters().contains_key(&node)
     }
 
@@ -279,7 +279,7 @@ impl Formation {
     }
 
     /// Waits until all nodes serve, and vote in every group. Follows the advice of `replaced`.
-    async fn await_cluster(&self, replaced: Option<NodeId>) {
+    async fn await_cluster(&self, replaced: Option<NodeIndex>) {
         let world = &self.world;
         let is_complete = async || {
             if let Some(node) = replaced {
@@ -306,7 +306,7 @@ impl Formation {
         self.insist("the cluster does not form", is_complete).await;
     }
 
-    async fn sees_all_members(&self, node: NodeId) -> bool {
+    async fn sees_all_members(&self, node: NodeIndex) -> bool {
         let status = ctl(
             &self.world,
             node,
@@ -319,7 +319,7 @@ impl Formation {
     }
 
     /// Makes the others forget the node's old disk. Returns whether that is done.
-    async fn forget(&self, node: NodeId) -> bool {
+    async fn forget(&self, node: NodeIndex) -> bool {
         let (world, via) = (&self.world, if node == 1 { 2 } else { 1 });
         match ctl(world, via, &["forget_cluster_node", &world.name(node)]).await {
             Ok(_) => true,
@@ -327,7 +327,7 @@ impl Formation {
         }
     }
 
-    async fn await_vhost(&self, node: NodeId) {
+    async fn await_vhost(&self, node: NodeIndex) {
         let has_vhost = async || {
             let listed = ctl(&self.world, node, &["list_vhosts"]).await;
             listed.is_ok_and(|names| names.contains(VHOST))

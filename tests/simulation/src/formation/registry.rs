@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use crate::host::new_process;
 use crate::kernel::{now_ms, sleep};
 use crate::random::Random;
-use crate::world::{NodeId, OUTSIDE};
+use crate::world::{NodeIndex, OUTSIDE};
 use crate::{network, trace};
 
 pub(super) const TTL_S: u64 = 3;
@@ -43,7 +43,7 @@ impl Registry {
     }
 
     /// The node that the founder's key names.
-    pub(super) fn founder_node(&self) -> Option<NodeId> {
+    pub(super) fn founder_node(&self) -> Option<NodeIndex> {
         let founder = self.founder.borrow();
         let (_, rest) = founder.as_deref()?.split_once("@n")?;
         rest.split(':').next()?.parse().ok()

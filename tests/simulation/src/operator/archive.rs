@@ -21,7 +21,7 @@ use tokio::time::{Duration, timeout};
 use super::Procedure;
 use crate::checks::Check;
 use crate::network;
-use crate::world::{NodeId, Stored};
+use crate::world::{NodeIndex, Stored};
 
 pub(super) const VHOST: &str = "archive";
 const EXCHANGE: &str = "amq.fanout";
@@ -89,7 +89,7 @@ pub(super) async fn confirmed(client: &mut Client, tag: u64) -> Result<(), Close
 }
 
 impl Procedure {
-    pub(super) async fn connect(&self, node: NodeId) -> Result<Client, Closed> {
+    pub(super) async fn connect(&self, node: NodeIndex) -> Result<Client, Closed> {
         let uri = Uri::parse(&format!("amqp://{}", self.world.address(node))).expect("a URI");
         let mut client = Client::connect(&uri, VHOST, "operator").await?;
         client.call(ConfirmSelect::default()).await?;
@@ -208,7 +208,7 @@ impl Procedure {
     }
 
     /// Reads the numbers in each queue, up to a new message that marks the end. Acknowledges none.
-    async fn read_archive(&self, node: NodeId) -> Result<Vec<Vec<u64>>, Closed> {
+    async fn read_archive(&self, node: NodeIndex) -> Result<Vec<Vec<u64>>, Closed> {
         let next = &self.operator.archive.next;
         let (end, mut queues) = (next.replace(next.get() + 1), Vec::new());
         let mut client = self.connect(node).await?;
@@ -243,7 +243,7 @@ impl Procedure {
         client.close().await.map(|()| queues)
     }
 
-    pub(super) async fn verify_archive(&self, node: NodeId, expected: &[u64]) {
+    pub(super) async fn verify_archive(&self, node: NodeIndex, expected: &[u64]) {
         let read = async || self.read_archive(node).await.map_err(|it| it.to_string());
         let queues = self.insist("read its queues", read).await;
         for ((name, kind, replicas), found) in QUEUES.into_iter().zip(queues) {

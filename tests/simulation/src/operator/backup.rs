@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::archive::VHOST;
 use super::{Procedure, commands};
 use crate::kernel;
-use crate::world::{NodeId, World};
+use crate::world::{NodeIndex, World};
 
 pub(super) const OUTCOMES: [&str; 5] = [
     "backup",
@@ -32,7 +32,7 @@ pub(super) struct Backup {
 /// the file's content afterwards.
 pub(crate) async fn run_tool(
     world: &World,
-    node: NodeId,
+    node: NodeIndex,
     words: &[&str],
     file: &[u8],
     before_request: impl AsyncFn(),
@@ -73,7 +73,7 @@ pub(crate) async fn run_tool(
 impl Procedure {
     pub(super) async fn run_tool(
         &self,
-        node: NodeId,
+        node: NodeIndex,
         words: &[&str],
         file: &[u8],
     ) -> Result<Vec<u8>, String> {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::logs::CANCELLED_MOVE;
 use crate::trace::has_reached;
-use crate::world::{NodeId, World};
+use crate::world::{NodeIndex, World};
 
 /// The default timeout of `leveret ctl`.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// Runs a request in the node's process. After `limit`, the node goes on without a client.
 pub(super) async fn send(
     world: &World,
-    node: NodeId,
+    node: NodeIndex,
     request: Request,
     limit: Duration,
 ) -> Result<Reply, Failure> {
@@ -53,7 +53,7 @@ fn parse(words: &[&str]) -> Request {
 }
 
 /// Runs `leveret ctl` on a node. Returns the output, without table headers, or the error's text.
-pub(crate) async fn ctl(world: &World, node: NodeId, words: &[&str]) -> Result<String, String> {
+pub(crate) async fn ctl(world: &World, node: NodeIndex, words: &[&str]) -> Result<String, String> {
     let (request, line) = (parse(words), words.join(" "));
     let format = request.option("formatter").and_then(Format::from_name);
     let style = Style {
@@ -80,7 +80,7 @@ pub(crate) async fn ctl(world: &World, node: NodeId, words: &[&str]) -> Result<S
 }
 
 /// The JSON of a check, whether it passes or fails. It is null without an answer.
-pub(super) async fn report(world: &World, node: NodeId, words: &[&str]) -> Value {
+pub(super) async fn report(world: &World, node: NodeIndex, words: &[&str]) -> Value {
     let reply = send(world, node, parse(words), TIMEOUT).await;
     match reply.map(|reply| reply.result) {
         Ok(Answer::Ok(Output::Report { value, .. })) => value,
@@ -93,7 +93,7 @@ pub(super) async fn report(world: &World, node: NodeId, words: &[&str]) -> Value
 /// because a node that had an alarm gets no replica for 300 s.
 pub(crate) async fn check_mirrors(
     world: &World,
-    node: NodeId,
+    node: NodeIndex,
     timeout_s: &str,
 ) -> Result<String, String> {
     match ctl(world, node, &["check_mirrors", "--timeout", timeout_s]).await {
@@ -107,7 +107,7 @@ pub(crate) async fn check_mirrors(
 /// Sends one request of `leveret messages` about a queue, and returns the JSON of its reply.
 pub(crate) async fn message_tool(
     world: &World,
-    node: NodeId,
+    node: NodeIndex,
     queue: (&str, &str),
     operation: &str,
     data: Value,
@@ -118,7 +118,7 @@ pub(crate) async fn message_tool(
 /// Like [`message_tool`], with further switches.
 pub(crate) async fn message_tool_with(
     world: &World,
-    node: NodeId,
+    node: NodeIndex,
     (vhost, queue): (&str, &str),
     operation: &str,
     data: Value,

@@ -21,7 +21,7 @@ use std::rc::Rc;
 use leveret_cluster::version;
 
 use crate::random::Random;
-use crate::world::{DisturbanceKind, HTTP_IP, NodeId, Plan, Role, World};
+use crate::world::{DisturbanceKind, HTTP_IP, NodeIndex, Plan, Role, World};
 use crate::{logs, trace};
 use archive::Archive;
 pub(crate) use backup::run_tool;
@@ -227,7 +227,7 @@ impl Procedure {
     }
 
     /// A random member, or the first node while a fault replaces the only one.
-    fn member(&self) -> NodeId {
+    fn member(&self) -> NodeIndex {
         self.pick(&self.world.with_roles(&[Role::Member]))
             .unwrap_or(1)
     }
@@ -240,7 +240,7 @@ impl Procedure {
     }
 
     /// Lets the checks expect that the clients of `node` are disturbed, until the result is dropped.
-    fn planned(&self, node: NodeId) -> impl Drop {
+    fn planned(&self, node: NodeIndex) -> impl Drop {
         self.world.disturb(Some(node), DisturbanceKind::Planned)
     }
 
@@ -274,7 +274,7 @@ impl Procedure {
         }
     }
 
-    async fn ctl(&self, node: NodeId, words: &[&str]) -> Result<String, String> {
+    async fn ctl(&self, node: NodeIndex, words: &[&str]) -> Result<String, String> {
         ctl(&self.world, node, words).await
     }
 

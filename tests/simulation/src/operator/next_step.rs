@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::commands::{ctl, report};
 use crate::checks::{Check, ledger};
-use crate::world::{DisturbanceKind, NodeId, World};
+use crate::world::{DisturbanceKind, NodeIndex, World};
 
 /// The time in which each group must commit without the stopped node.
 const COMMIT_TIMEOUT_S: &str = "20";
@@ -12,8 +12,8 @@ const COMMIT_TIMEOUT_S: &str = "20";
 /// Runs a command on `via`, and restarts `node` if the command allows that. Returns whether it did.
 pub(crate) async fn restart_if_safe(
     world: &World,
-    (via, words): (NodeId, &[&str]),
-    node: NodeId,
+    (via, words): (NodeIndex, &[&str]),
+    node: NodeIndex,
 ) -> bool {
     let name = world.name(node);
     let Ok(listed) = ctl(world, via, &["list_queues", "name", "members"]).await else {
@@ -54,7 +54,7 @@ pub(crate) async fn restart_if_safe(
 
 /// Whether a fault was active after `asked_ms`. A node that was down by then does not count,
 /// because the answer must allow for it.
-fn has_further_fault(world: &World, stopped: NodeId, asked_ms: u64) -> bool {
+fn has_further_fault(world: &World, stopped: NodeIndex, asked_ms: u64) -> bool {
     world.disturbances().iter().any(|fault| match fault.kind {
         DisturbanceKind::Other => fault.until_ms > asked_ms,
         DisturbanceKind::Exit | DisturbanceKind::Planned => {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{Operation, Procedure, restart_if_safe};
-use crate::world::{DisturbanceKind, Event, NodeId, Role};
+use crate::world::{DisturbanceKind, Event, NodeIndex, Role};
 
 pub(super) const OUTCOMES: [&str; 13] = [
     "growth by command",
@@ -29,7 +29,7 @@ const RECONNECT_MS: u64 = 3000;
 
 impl Procedure {
     /// Fails unless `node` has started and reaches a majority. It may be drained.
-    async fn require_majority(&self, node: NodeId) -> Result<String, String> {
+    async fn require_majority(&self, node: NodeIndex) -> Result<String, String> {
         let answer = self.ctl(node, &["is_running"]).await?;
         if answer.contains("is not running") {
             return Err(answer);
@@ -38,7 +38,7 @@ impl Procedure {
     }
 
     /// The state of each node of the cluster, by name, as `node` knows them.
-    async fn membership(&self, node: NodeId) -> Result<BTreeMap<String, String>, String> {
+    async fn membership(&self, node: NodeIndex) -> Result<BTreeMap<String, String>, String> {
         self.require_majority(node).await?;
         let status = self
             .ctl(node, &["cluster_status", "--formatter", "json"])
@@ -48,7 +48,7 @@ impl Procedure {
     }
 
     /// Succeeds if `node` serves as a full member, together with other nodes.
-    async fn check_joined(&self, node: NodeId) -> Result<(), String> {
+    async fn check_joined(&self, node: NodeIndex) -> Result<(), String> {
         let nodes = self.membership(node).await?;
         match nodes.get(&self.world.name(node)) {
             Some(state) if state == "member" && nodes.len() > 1 => Ok(()),
@@ -163,7 +163,7 @@ impl Procedure {
     }
 
     /// Makes `node` leave by itself. It then has no data, so the operator stops it.
-    async fn reset(&self, node: NodeId) -> Result<(), String> {
+    async fn reset(&self, node: NodeIndex) -> Result<(), String> {
         self.ctl(node, &["stop_app"]).await?;
         self.ctl(node, &["reset"]).await?;
         self.world.set_role(node, Role::Retired);
@@ -172,7 +172,7 @@ impl Procedure {
     }
 
     /// Takes a node out of service, and brings it back with a command or a restart.
-    pub(super) async fn drain(&self, node: NodeId) {
+    pub(super) async fn drain(&self, node: NodeIndex) {
         let (out, back) = if self.one_in(3) {
             ("stop_app", "start_app")
         } else {
@@ -197,12 +197,12 @@ impl Procedure {
             .await;
     }
 
-    async fn restart(&self, node: NodeId) {
+    async fn restart(&self, node: NodeIndex) {
         self.world.terminate(node).await;
         self.await_running(node).await;
     }
 
-    async fn await_running(&self, node: NodeId) {
+    async fn await_running(&self, node: NodeIndex) {
         self.insist("restart a node", async || self.require_majority(node).await)
             .await;
     }

@@ -13,10 +13,10 @@ use super::{Cell, Table};
 use crate::operator::message_tool_with;
 use crate::trace;
 use crate::workload::login;
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 /// The node of all clients and commands. It stays up when another leads the queues and crashes.
-pub(super) const ENTRY: NodeId = 1;
+pub(super) const ENTRY: NodeIndex = 1;
 
 pub(super) struct CellClient<'a> {
     pub(super) table: &'a Table,

@@ -16,12 +16,12 @@ use super::{LETTERS, Table, VHOSTS};
 use crate::host::MEMORY_BYTES;
 use crate::operator::{ctl, run_tool};
 use crate::trace;
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 /// The node that leads the cells' queues before the handover.
-const LEADER: NodeId = 2;
+const LEADER: NodeIndex = 2;
 /// The node with the only replica of the queue `distant`.
-const DISTANT: NodeId = 3;
+const DISTANT: NodeIndex = 3;
 /// The free space just above the nodes' `disk_free_limit`, and below it.
 const SHORT_DISK_BYTES: [u64; 2] = [50_200_000, 30_000_000];
 /// The time in which every node notices that an alarm's cause has come or gone.
@@ -79,13 +79,13 @@ impl Table {
         self.ctl(&words).await;
     }
 
-    fn running(&self) -> Vec<NodeId> {
+    fn running(&self) -> Vec<NodeIndex> {
         let mut nodes = self.world.members();
         nodes.retain(|node| self.world.is_running(*node));
         nodes
     }
 
-    async fn start(&self, nodes: &[NodeId]) {
+    async fn start(&self, nodes: &[NodeIndex]) {
         let world = &self.world;
         nodes.iter().for_each(|node| world.start(*node));
         let listen = || nodes.iter().all(|node| world.is_listening(*node));
@@ -93,7 +93,7 @@ impl Table {
         self.require("start", have_started.ok_or("a node does not listen"));
     }
 
-    async fn transfer(&self, node: NodeId) {
+    async fn transfer(&self, node: NodeIndex) {
         let name = self.world.name(node);
         let words = ["transfer_leadership", "-p", VHOSTS[0], "parked", &name];
         match ctl(&self.world, ENTRY, &words).await {
@@ -230,7 +230,7 @@ impl Table {
     /// Runs an operation that concerns a whole node or virtual host.
     pub(super) async fn operate_on_nodes(&self, operation: Operation) -> Reply {
         let world = &self.world;
-        let on_all = |change: &dyn Fn(NodeId)| {
+        let on_all = |change: &dyn Fn(NodeIndex)| {
             self.running().into_iter().for_each(change);
         };
         let limit = async |limits| {

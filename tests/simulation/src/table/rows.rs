@@ -1,5 +1,7 @@
 //! The three lists whose product is the table: states, operations and handovers.
 
+use leveret_bytes::GroupId;
+use leveret_bytes::QueueId;
 use leveret_queue::{DeadReason, Obstacle};
 use serde_json::{Value, json};
 
@@ -127,8 +129,8 @@ impl State {
             State::Expired => Some((DeadReason::Expired, Obstacle::Unroutable)),
             State::Overflowed => Some((DeadReason::MaxLen, Obstacle::Unroutable)),
             State::Exhausted => Some((DeadReason::DeliveryLimit, Obstacle::Unroutable)),
-            State::Refused => Some((DeadReason::Rejected, Obstacle::Refused(0))),
-            State::Unavailable => Some((DeadReason::Rejected, Obstacle::Unavailable(0))),
+            State::Refused => Some((DeadReason::Rejected, Obstacle::Refused(QueueId(0)))),
+            State::Unavailable => Some((DeadReason::Rejected, Obstacle::Unavailable(GroupId(0)))),
             State::Ready
             | State::Unacked
             | State::Delayed

@@ -9,8 +9,8 @@ use leveret_amqp_codec::method::{
     ExchangeDeclare, QueueBind, QueueDeclare, TxCommit, TxSelect,
 };
 use leveret_amqp_codec::{FieldTable, Method, ReplyCode};
+use leveret_bytes::QueueId;
 use leveret_client::amqp::{Client, Closed};
-use leveret_queue::QueueId;
 use leveret_queue::history::{self, Event, Hold};
 use serde_json::json;
 use tokio::sync::{SemaphorePermit, oneshot};

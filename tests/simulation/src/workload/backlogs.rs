@@ -22,7 +22,7 @@ use super::topology::Address;
 use crate::checks::Check;
 use crate::logs::disk_alarms;
 use crate::operator::{check_mirrors, ctl};
-use crate::world::{DATA_DIR, NodeId, Stored};
+use crate::world::{DATA_DIR, NodeIndex, Stored};
 
 const VHOST: &str = "backlogs";
 const FANOUT: &str = "amq.fanout";
@@ -53,8 +53,8 @@ struct Backlog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
     None,
-    Full(NodeId),
-    Down(NodeId),
+    Full(NodeIndex),
+    Down(NodeIndex),
 }
 
 #[derive(Deserialize)]
@@ -106,7 +106,7 @@ fn message(is_all_headers: bool) -> Content {
     }
 }
 
-async fn insist(cx: &Context, node: NodeId, words: &[&str]) -> String {
+async fn insist(cx: &Context, node: NodeIndex, words: &[&str]) -> String {
     let deadline = cx.deadline();
     loop {
         match ctl(&cx.world, node, words).await {
@@ -124,12 +124,12 @@ fn definition(count: Option<usize>) -> String {
     }
 }
 
-async fn set_policy(cx: &Context, node: NodeId, count: Option<usize>) {
+async fn set_policy(cx: &Context, node: NodeIndex, count: Option<usize>) {
     let keys = definition(count);
     insist(cx, node, &["set_policy", "-p", VHOST, "ha", ".*", &keys]).await;
 }
 
-async fn list(cx: &Context, node: NodeId) -> Vec<Row> {
+async fn list(cx: &Context, node: NodeIndex) -> Vec<Row> {
     let command = ["list_queues", "-p", VHOST, "--formatter", "json"];
     let words = [&command[..], &["name", "members", "replica_move"]].concat();
     serde_json::from_str(&insist(cx, node, &words).await).expect("a list of queues")
@@ -150,7 +150,7 @@ async fn await_moves(cx: &Context) {
 }
 
 /// Whether any queue group has a member that does not vote yet, or is changing its members.
-async fn is_adding_replica(cx: &Context, node: NodeId) -> bool {
+async fn is_adding_replica(cx: &Context, node: NodeIndex) -> bool {
     // A group's leader needs a moment to act on a plan.
     cx.world.sleep(PLAN_DELAY_MS).await;
     let status = insist(cx, node, &["cluster_status", "--formatter", "json"]).await;
@@ -167,12 +167,12 @@ fn enlarge_disks(cx: &Context) {
     }
 }
 
-fn free_bytes(cx: &Context, node: NodeId) -> u64 {
+fn free_bytes(cx: &Context, node: NodeIndex) -> u64 {
     let space = cx.world.disk(node).space(Path::new(DATA_DIR));
     space.expect("a simulated disk").available_bytes
 }
 
-fn leave_free(cx: &Context, node: NodeId, bytes: u64) {
+fn leave_free(cx: &Context, node: NodeIndex, bytes: u64) {
     cx.world
         .note(format_args!("n{node} has {bytes} bytes free"));
     let disk = cx.world.disk(node);
@@ -281,7 +281,7 @@ impl Backlogs {
         world.note(format_args!("backlogs move to {count:?} with {trouble:?}"));
         let mut healthy = world.members();
         healthy.retain(|node| trouble == Trouble::None || *node != victim);
-        let alarms = |node: &NodeId| disk_alarms(*node);
+        let alarms = |node: &NodeIndex| disk_alarms(*node);
         let alarms_before = Vec::from_iter(healthy.iter().map(alarms));
         let is_ample = cx.one_in(3);
         let deadline = cx.deadline();
@@ -356,7 +356,7 @@ impl Backlogs {
         row: &Row,
         count: Option<usize>,
         trouble: Trouble,
-        healthy: &[NodeId],
+        healthy: &[NodeIndex],
     ) -> bool {
         let nodes = cx.world.members().len();
         let mut wanted = count.unwrap_or(nodes).min(nodes);
@@ -369,7 +369,7 @@ impl Backlogs {
         }
         // A copy-on-write disk takes the space of each write twice.
         let needed = 2 * self.0.borrow()[&row.name].bytes_to_move + 3 * SEGMENT_BYTES;
-        let fits = |node: &&NodeId| free_bytes(cx, **node) >= LIMIT_BYTES + needed;
+        let fits = |node: &&NodeIndex| free_bytes(cx, **node) >= LIMIT_BYTES + needed;
         healthy.iter().filter(fits).count() >= wanted
     }
 

@@ -5,7 +5,7 @@ use leveret_amqp_codec::method::QueuePurge;
 use super::connection::{Connection, Result};
 use super::features::Feature;
 use super::methods::{short, unbind};
-use super::topology::{Inlet, QueueId, Stage, VHOST, queue_name};
+use super::topology::{Inlet, QueueIndex, Stage, VHOST, queue_name};
 use super::{Context, declare, jobs, lifetimes};
 use crate::checks::Period;
 
@@ -31,7 +31,7 @@ pub(super) async fn set_last_policies(cx: &Context) {
     }
 }
 
-async fn change(cx: &Context, id: QueueId) -> Result<()> {
+async fn change(cx: &Context, id: QueueIndex) -> Result<()> {
     let queue = &cx.topology().queues[id];
     let is_bound = matches!(queue.inlet, Inlet::Exchange(_) | Inlet::Delayed);
     if is_bound
@@ -51,7 +51,7 @@ async fn change(cx: &Context, id: QueueId) -> Result<()> {
     }
 }
 
-async fn purge(cx: &Context, id: QueueId) -> Result<()> {
+async fn purge(cx: &Context, id: QueueIndex) -> Result<()> {
     let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
     let period = Period::open(&mut cx.history().purges, Stage::Queue(id), cx.now());
     let purge = QueuePurge {
@@ -64,7 +64,7 @@ async fn purge(cx: &Context, id: QueueId) -> Result<()> {
 }
 
 /// Removes a queue's binding for a while.
-async fn rebind(cx: &Context, id: QueueId) -> Result<()> {
+async fn rebind(cx: &Context, id: QueueIndex) -> Result<()> {
     let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
     let period = Period::open(&mut cx.history().absences, Stage::Queue(id), cx.now());
     let exchange = cx.topology().inlet_address(id).exchange;

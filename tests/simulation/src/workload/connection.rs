@@ -17,7 +17,7 @@ use super::topology::Address;
 use super::{Context, content};
 use crate::checks::{ConnectionId, ConnectionRecord};
 use crate::network;
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 pub(super) type Result<T> = std::result::Result<T, Closed>;
 
@@ -45,7 +45,7 @@ pub(crate) fn login(vhost: &str) -> Login<'_> {
 
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
-    pub(super) node: NodeId,
+    pub(super) node: NodeIndex,
     pub(super) remote_end: network::RemoteEnd,
     cx: Context,
     client: Link,
@@ -55,14 +55,14 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(cx: &Context, node: NodeId, vhost: &str) -> Result<Connection> {
+    pub(super) async fn open(cx: &Context, node: NodeIndex, vhost: &str) -> Result<Connection> {
         Self::open_with(cx, node, vhost, None).await
     }
 
     /// Opens a connection in `dialect`, or else in AMQP 0-9-1.
     pub(super) async fn open_with(
         cx: &Context,
-        node: NodeId,
+        node: NodeIndex,
         vhost: &str,
         dialect: Option<Box<dyn Dialect>>,
     ) -> Result<Connection> {
@@ -72,7 +72,7 @@ impl Connection {
     /// Like [`Self::open_with`], with this `connection_name`.
     pub(super) async fn open_as(
         cx: &Context,
-        node: NodeId,
+        node: NodeIndex,
         vhost: &str,
         name: &str,
         dialect: Option<Box<dyn Dialect>>,

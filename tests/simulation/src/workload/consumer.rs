@@ -14,7 +14,7 @@ use super::connection::{Connection, Result};
 use super::features::Feature;
 use super::methods::short;
 use super::stomp::Stomp;
-use super::topology::{Outlet, Queue, QueueId, Stage, VHOST, queue_name};
+use super::topology::{Outlet, Queue, QueueIndex, Stage, VHOST, queue_name};
 use super::{Context, content};
 use crate::checks::{Check, Delivery, Period, Settlement, Subscription, Verdict};
 
@@ -41,7 +41,7 @@ struct Habits {
 }
 
 impl Habits {
-    fn draw(cx: &Context, id: QueueId, drains: bool) -> Habits {
+    fn draw(cx: &Context, id: QueueIndex, drains: bool) -> Habits {
         let queue = &cx.topology().queues[id];
         let is_worker = queue.outlet == Some(Outlet::Worker);
         if drains {
@@ -93,7 +93,7 @@ impl Habits {
 
 struct Consumer<'a> {
     cx: &'a Context,
-    id: QueueId,
+    id: QueueIndex,
     queue: &'a Queue,
     habits: Habits,
     is_steady: bool,
@@ -108,7 +108,7 @@ struct Consumer<'a> {
 }
 
 /// Consumes until the faults end or, if `drains` is set, until the run does.
-pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
+pub(super) async fn run(cx: Context, id: QueueIndex, drains: bool) {
     while drains || !cx.world.has_faults_ended() {
         let result = use_connection(&cx, id, Habits::draw(&cx, id, drains)).await;
         cx.recover(cx.topology().locate(id).0, result).await;
@@ -119,7 +119,7 @@ pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
 }
 
 /// Runs a worker that hangs on each of its connections, and then resumes or leaves.
-pub(super) async fn run_hung(cx: Context, id: QueueId) {
+pub(super) async fn run_hung(cx: Context, id: QueueIndex) {
     while !cx.world.has_faults_ended() {
         let habits = Habits {
             hang_ms: cx.between(3000, 20_000),
@@ -131,7 +131,7 @@ pub(super) async fn run_hung(cx: Context, id: QueueId) {
     }
 }
 
-async fn use_connection(cx: &Context, id: QueueId, habits: Habits) -> Result<()> {
+async fn use_connection(cx: &Context, id: QueueIndex, habits: Habits) -> Result<()> {
     let queue = &cx.topology().queues[id];
     let may_be_refused = habits.auto_ack && queue.may(|it| it.key_concurrency().is_some());
     let needs_amqp = habits.drains

@@ -5,7 +5,7 @@ use leveret_client::amqp::Content;
 
 use super::methods::short;
 use super::rules::KEY_HEADERS;
-use super::topology::QueueId;
+use super::topology::QueueIndex;
 use crate::checks::{Message, MessageId};
 use crate::random::Random;
 
@@ -105,7 +105,7 @@ pub(super) fn probe() -> Content {
 pub(super) struct Decoded {
     pub(super) id: MessageId,
     pub(super) offset: Option<u64>,
-    pub(super) deaths: Vec<(QueueId, String)>,
+    pub(super) deaths: Vec<(QueueIndex, String)>,
 }
 
 /// Compares a delivery with the published message. Returns `None` for a probe.
@@ -165,7 +165,7 @@ pub(super) fn decode(content: &Content, messages: &[Message]) -> Result<Option<D
     }))
 }
 
-fn death(entry: &FieldValue) -> Option<(QueueId, String)> {
+fn death(entry: &FieldValue) -> Option<(QueueIndex, String)> {
     let text = |name| entry.as_table()?.get(name)?.as_text();
     Some((
         text("queue")?.strip_prefix('q')?.parse().ok()?,

@@ -10,7 +10,7 @@ use super::features::Feature;
 use super::topology::Topology;
 use super::{Workload, declare};
 use crate::checks::{History, ledger};
-use crate::world::{NodeId, Stored, World};
+use crate::world::{NodeIndex, Stored, World};
 
 /// The bound on each step of the recovery after the faults. The longest pause of the product is a
 /// shovel's backoff of 32 s.
@@ -67,7 +67,7 @@ impl Context {
     }
 
     /// A member, whether it runs or not.
-    pub(super) fn any_node(&self) -> NodeId {
+    pub(super) fn any_node(&self) -> NodeIndex {
         let members = self.world.members();
         self.workload
             .random

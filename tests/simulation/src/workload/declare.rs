@@ -10,7 +10,7 @@ use super::connection::{Connection, Result};
 use super::methods::{bind, short};
 use super::rules::{Precedence, Rules};
 use super::topology::{
-    Address, Entry, Inlet, KEY, Kind, LONG_MS, Outlet, QueueId, Stage, Topology, UPSTREAM_VHOST,
+    Address, Entry, Inlet, KEY, Kind, LONG_MS, Outlet, QueueIndex, Stage, Topology, UPSTREAM_VHOST,
     VHOST, queue_name,
 };
 use crate::checks::{Period, PolicyChange};
@@ -39,7 +39,7 @@ pub(super) async fn route(cx: &Context, index: usize) -> Result<()> {
         federate_exchange(cx, &entry).await?;
     }
     connection.close().await?;
-    let is_shovelled = |id: QueueId| topology.queues[id].inlet == Inlet::Shovel;
+    let is_shovelled = |id: QueueIndex| topology.queues[id].inlet == Inlet::Shovel;
     if route.entry == Entry::Federated || route.queues().any(is_shovelled) {
         await_all_nodes(cx).await;
     }
@@ -57,7 +57,7 @@ async fn await_all_nodes(cx: &Context) {
 pub(super) async fn bound_queue(
     connection: &mut Connection,
     topology: &Topology,
-    id: QueueId,
+    id: QueueIndex,
 ) -> Result<()> {
     connection.call(queue(topology, id)).await?;
     inlet(connection, topology, id).await?;
@@ -121,12 +121,12 @@ pub(super) async fn repair(cx: &Context, index: usize, symptom: &Closed) {
 }
 
 /// Whether a node may have forgotten the queue when it restarted.
-pub(super) fn may_be_forgotten(cx: &Context, id: QueueId) -> bool {
+pub(super) fn may_be_forgotten(cx: &Context, id: QueueIndex) -> bool {
     cx.may_have_lost_metadata(cx.topology().queues[id].kind != Kind::NonDurable)
 }
 
 /// Records that a queue, which is declared now, may have been missing since a restart after `whole_ms`.
-pub(super) fn note_loss(cx: &Context, id: QueueId, whole_ms: u64) {
+pub(super) fn note_loss(cx: &Context, id: QueueIndex, whole_ms: u64) {
     if let Some(from_ms) = cx.world.first_exit_since(whole_ms) {
         let period = Period::open(&mut cx.history().absences, Stage::Queue(id), from_ms);
         super::lifetimes::end_absence(cx, id, period, from_ms);
@@ -141,7 +141,7 @@ async fn command(cx: &Context, args: &[&str]) -> Result<()> {
 }
 
 /// The policy keys that give a queue these rules.
-fn rule_keys(topology: &Topology, id: QueueId, rules: &Rules) -> Value {
+fn rule_keys(topology: &Topology, id: QueueIndex, rules: &Rules) -> Value {
     let queue = &topology.queues[id];
     let mut keys = rules.keys(queue.is_stream(), &topology.next_address(id));
     if queue.keeps_routing_keys
@@ -153,7 +153,7 @@ fn rule_keys(topology: &Topology, id: QueueId, rules: &Rules) -> Value {
 }
 
 /// Sets the queue's policy with the index `policy`.
-pub(super) async fn set_policy(cx: &Context, id: QueueId, policy: usize) -> Result<()> {
+pub(super) async fn set_policy(cx: &Context, id: QueueIndex, policy: usize) -> Result<()> {
     let (topology, queue, name) = (cx.topology(), &cx.topology().queues[id], queue_name(id));
     let mut keys = rule_keys(topology, id, &queue.policies[policy]);
     if queue.has_window {
@@ -184,7 +184,7 @@ pub(super) async fn set_policy(cx: &Context, id: QueueId, policy: usize) -> Resu
 }
 
 /// Sets a retention policy for streams that also matches the queue, and must leave it alone.
-async fn set_foreign_policy(cx: &Context, id: QueueId) -> Result<()> {
+async fn set_foreign_policy(cx: &Context, id: QueueIndex) -> Result<()> {
     let queue = &cx.topology().queues[id];
     if !queue.has_foreign_policy || queue.precedence != Precedence::Policy {
         return Ok(());
@@ -198,7 +198,7 @@ async fn set_foreign_policy(cx: &Context, id: QueueId) -> Result<()> {
     .await
 }
 
-fn upstream_of(topology: &Topology, id: QueueId) -> Option<QueueId> {
+fn upstream_of(topology: &Topology, id: QueueIndex) -> Option<QueueIndex> {
     match (topology.fed_by(id), topology.queues[id].outlet) {
         (Some(Outlet::Federation { .. }), _) => Some(id - 1),
         (_, Some(Outlet::Federation { both_ways: true })) => Some(id + 1),
@@ -221,7 +221,7 @@ fn table(prefix: &str, keys: &Value) -> FieldTable {
     keys.as_object().into_iter().flatten().map(field).collect()
 }
 
-fn queue(topology: &Topology, id: QueueId) -> QueueDeclare {
+fn queue(topology: &Topology, id: QueueIndex) -> QueueDeclare {
     let queue = &topology.queues[id];
     let keys = rule_keys(topology, id, &queue.arguments);
     let mut arguments = table("x-", &keys);
@@ -270,7 +270,7 @@ fn exchange(name: &str, kind: &str, arguments: Value) -> ExchangeDeclare {
     }
 }
 
-async fn inlet(connection: &mut Connection, topology: &Topology, id: QueueId) -> Result<()> {
+async fn inlet(connection: &mut Connection, topology: &Topology, id: QueueIndex) -> Result<()> {
     let mut name = topology.inlet_address(id).exchange;
     let (kind, arguments) = match topology.queues[id].inlet {
         Inlet::DefaultExchange => return Ok(()),
@@ -306,7 +306,7 @@ async fn inlet(connection: &mut Connection, topology: &Topology, id: QueueId) ->
         .map(drop)
 }
 
-async fn movers(cx: &Context, connection: &mut Connection, id: QueueId) -> Result<()> {
+async fn movers(cx: &Context, connection: &mut Connection, id: QueueIndex) -> Result<()> {
     let (topology, queue, name) = (cx.topology(), &cx.topology().queues[id], queue_name(id));
     if queue.inlet == Inlet::Shovel {
         let source = topology.inlet_address(id);

@@ -14,7 +14,7 @@ use super::connection::{Result, login};
 use super::methods::short;
 use super::{Context, content};
 use crate::operator::ctl;
-use crate::world::{DisturbanceKind, NodeId};
+use crate::world::{DisturbanceKind, NodeIndex};
 
 /// The coverage name of a check that found the outage reported.
 pub(super) const REPORTED: &str = "doctor: reports an outage";
@@ -44,7 +44,7 @@ pub(super) async fn run(cx: Context) {
     }
 }
 
-async fn round_trip(cx: &Context, node: NodeId, progress: &Progress) -> Result<()> {
+async fn round_trip(cx: &Context, node: NodeIndex, progress: &Progress) -> Result<()> {
     let reach = |step| {
         if step > progress.get().0 {
             progress.set((step, cx.now()));
@@ -87,7 +87,7 @@ async fn round_trip(cx: &Context, node: NodeId, progress: &Progress) -> Result<(
 }
 
 /// Returns once the outage is reported, or is one that no node can know of.
-async fn watch(cx: &Context, node: NodeId, progress: &Progress) {
+async fn watch(cx: &Context, node: NodeIndex, progress: &Progress) {
     let mut misses = 0;
     loop {
         cx.world.sleep(1000).await;

@@ -5,7 +5,7 @@
 use super::features::{Feature, Features};
 use super::rules::{KeyRules, Overflow, Precedence, Rate, Rules, Strategy, Timeout};
 use super::topology::{
-    Chain, Entry, Inlet, Kind, LONG_MS, Outlet, Queue, QueueId, Route, Topology,
+    Chain, Entry, Inlet, Kind, LONG_MS, Outlet, Queue, QueueIndex, Route, Topology,
 };
 use crate::random::Random;
 
@@ -179,7 +179,7 @@ impl Draw<'_> {
     }
 
     /// Whether the key that has led a message into the queue also leads through the next inlet.
-    fn may_keep_routing_keys(&self, id: QueueId) -> bool {
+    fn may_keep_routing_keys(&self, id: QueueIndex) -> bool {
         let (queue, next) = (&self.topology.queues[id], &self.topology.queues[id + 1]);
         matches!(queue.outlet, Some(Outlet::DeadLetters | Outlet::Job))
             && !matches!(queue.inlet, Inlet::DefaultExchange | Inlet::Shovel)

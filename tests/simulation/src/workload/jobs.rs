@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::features::Feature;
-use super::topology::{Inlet, QueueId, Stage, VHOST, queue_name};
+use super::topology::{Inlet, QueueIndex, Stage, VHOST, queue_name};
 use crate::checks::Period;
 use crate::operator::message_tool;
 
@@ -29,7 +29,7 @@ fn has_finished(job: &Value) -> bool {
 }
 
 /// Moves the messages of a queue to the next one of its chain, until the faults end.
-pub(super) async fn move_messages(cx: Context, id: QueueId) {
+pub(super) async fn move_messages(cx: Context, id: QueueIndex) {
     let next = cx.topology().inlet_address(id + 1);
     let destination = if next.exchange.is_empty() {
         json!({"queue": next.key})
@@ -59,7 +59,7 @@ pub(super) async fn move_messages(cx: Context, id: QueueId) {
 
 /// Searches a queue or its delays, which must change nothing, and deletes a few messages. A fault
 /// may fail any request.
-pub(super) async fn search_and_delete(cx: &Context, id: QueueId) {
+pub(super) async fn search_and_delete(cx: &Context, id: QueueIndex) {
     let queue = &cx.topology().queues[id];
     let (name, stage) = if queue.inlet == Inlet::Delayed && cx.one_in(2) {
         (cx.topology().delay_queue_name(id), Stage::Inlet(id))

@@ -5,13 +5,13 @@ use leveret_amqp_codec::method::{ExchangeDelete, QueueDelete};
 use super::connection::{Connection, Result};
 use super::features::Feature;
 use super::methods::short;
-use super::topology::{Entry, QueueId, Stage, UPSTREAM_VHOST, VHOST, queue_name};
+use super::topology::{Entry, QueueIndex, Stage, UPSTREAM_VHOST, VHOST, queue_name};
 use super::{Context, declare};
 use crate::checks::{Check, Faults, Period, ledger};
 use crate::logs::first_member_ms;
 
 /// Declares the queue again some time after each of its deletions. It never ends.
-pub(super) async fn keep(cx: Context, id: QueueId) {
+pub(super) async fn keep(cx: Context, id: QueueIndex) {
     for count in 0..usize::MAX {
         let deleted_ms = || ledger::with(|it| it.deletions_ms(Stage::Queue(id)).nth(count));
         let is_deleted = || deleted_ms().is_some();
@@ -38,7 +38,7 @@ pub(super) async fn keep(cx: Context, id: QueueId) {
 }
 
 /// Like [`keep`], for a queue that a crash of a standalone node has brought back after its deletion.
-pub(super) async fn keep_after_crash(cx: Context, id: QueueId) {
+pub(super) async fn keep_after_crash(cx: Context, id: QueueIndex) {
     let stage = Stage::Queue(id);
     for count in 0..usize::MAX {
         let deleted_ms = || ledger::with(|it| it.deletions_after_return_ms(stage).nth(count));
@@ -52,7 +52,7 @@ pub(super) async fn keep_after_crash(cx: Context, id: QueueId) {
 }
 
 /// Ends the absence with the index `period` of a queue that is declared again.
-pub(super) fn end_absence(cx: &Context, id: QueueId, period: usize, from_ms: u64) {
+pub(super) fn end_absence(cx: &Context, id: QueueIndex, period: usize, from_ms: u64) {
     cx.history().absences[period].until_ms = cx.now();
     // A link copies the queue's binding to the upstream, where it was missing too.
     let (route, chain) = cx.topology().locate(id);
@@ -68,7 +68,7 @@ fn is_back_after_crash(cx: &Context, at_ms: u64) -> bool {
 }
 
 /// Declares and binds the queue, with as many attempts as the faults need.
-pub(super) async fn restore(cx: &Context, id: QueueId) {
+pub(super) async fn restore(cx: &Context, id: QueueIndex) {
     let attempt = async || {
         let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
         declare::bound_queue(&mut connection, cx.topology(), id).await
@@ -108,7 +108,7 @@ pub(super) async fn delete(cx: Context) {
     }
 }
 
-async fn delete_queue(cx: &Context, id: QueueId) -> Result<()> {
+async fn delete_queue(cx: &Context, id: QueueIndex) -> Result<()> {
     let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
     let period = Period::open(&mut cx.history().deletes, Stage::Queue(id), cx.now());
     let delete = QueueDelete {

@@ -16,7 +16,7 @@ use super::connection::{Connection, Result};
 use super::methods::{bind, short, unbind};
 use super::topology::{Address, VHOST};
 use crate::checks::Check;
-use crate::world::{NodeId, Stored};
+use crate::world::{NodeIndex, Stored};
 
 /// The longest pause between operations that follow each other closely.
 const BURST_MS: u64 = 100;
@@ -155,7 +155,7 @@ impl Metadata {
         self.idle_connections.take();
     }
 
-    async fn connection(&self, cx: &Context, node: NodeId) -> Result<Connection> {
+    async fn connection(&self, cx: &Context, node: NodeIndex) -> Result<Connection> {
         let index = self
             .idle_connections
             .borrow()
@@ -315,7 +315,7 @@ impl Metadata {
     }
 
     /// Compares a node's view with `pair`. Returns whether the queue confirmed a probe.
-    async fn observe(&self, cx: &Context, node: NodeId, pair: &Pair) -> Result<bool> {
+    async fn observe(&self, cx: &Context, node: NodeIndex, pair: &Pair) -> Result<bool> {
         let mut connection = self.connection(cx, node).await?;
         let (mut seen, since_ms) = (pair.state, cx.now());
         let compare = |seen: State| {

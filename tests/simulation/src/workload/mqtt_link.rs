@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::network;
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 pub(super) const CONNACK: u8 = 0x20;
 pub(super) const PUBLISH: u8 = 0x30;
@@ -35,7 +35,7 @@ pub(super) fn text(text: &str) -> Vec<u8> {
 }
 
 impl Link {
-    pub(super) async fn connect(node: NodeId) -> Result<Link, String> {
+    pub(super) async fn connect(node: NodeIndex) -> Result<Link, String> {
         let connect = network::connect(std::net::SocketAddr::new(network::ip(node), 1883));
         let stream = timeout(Duration::from_secs(2), connect)
             .await
@@ -48,7 +48,7 @@ impl Link {
     }
 
     /// Asks for a persistent session of version 3.1.1, with a will of QoS 2 for the topic `w`.
-    pub(super) async fn open(node: NodeId, client_id: &str, will: &str) -> Result<Link, String> {
+    pub(super) async fn open(node: NodeIndex, client_id: &str, will: &str) -> Result<Link, String> {
         let mut link = Link::connect(node).await?;
         let payload = [client_id, "w", will, "guest", "guest"].map(text).concat();
         link.send(0x10, &[&text("MQTT"), &[4, 0xd4, 0, 0], &payload]);

@@ -13,7 +13,7 @@ use super::stomp::{self, Stomp};
 use super::topology::{Entry, Inlet, LONG_MS, Queue, UNBOUND_KEY};
 use super::{Context, content};
 use crate::checks::{Check, Faults, Message, MessageId, Outcome, Publish};
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 /// The most unconfirmed publishes before a publisher skips a burst.
 const IN_FLIGHT_MAX: usize = 40;
@@ -81,7 +81,7 @@ impl Publisher {
     }
 
     /// Publishes one message through `node`, and returns whether it was confirmed.
-    pub(super) async fn publish_one(&mut self, node: NodeId) -> Result<bool> {
+    pub(super) async fn publish_one(&mut self, node: NodeIndex) -> Result<bool> {
         let mut connection = self.connect(node).await?;
         let id = self.new_message();
         self.publish(&mut connection, id);
@@ -93,7 +93,7 @@ impl Publisher {
         !self.cx.world.has_faults_ended() && self.published.len() < MESSAGES_MAX
     }
 
-    async fn connect(&mut self, node: NodeId) -> Result<Connection> {
+    async fn connect(&mut self, node: NodeIndex) -> Result<Connection> {
         let vhost = self.cx.topology().routes[self.route].vhost();
         let is_stomp = self.prefers_stomp && !self.cx.may_have_lost_metadata(false);
         let dialect = is_stomp.then(|| Box::<Stomp>::default() as _);

@@ -13,7 +13,7 @@ use super::{Context, changes, consumer};
 use crate::checks::{Check, Checker, Faults, ledger, raft};
 use crate::logs::filled_replicas;
 use crate::operator::{check_mirrors, ctl};
-use crate::world::{NodeId, Role};
+use crate::world::{NodeIndex, Role};
 
 /// How long a queue has to empty by its TTL, if [`may_expire_late`], before it gets a consumer.
 const LATE_EXPIRY_MS: u64 = 30_000;
@@ -118,7 +118,7 @@ async fn compare_replicas(cx: &Context, timeout_s: &str) -> std::result::Result<
     result
 }
 
-async fn check_accounts(cx: &Context, node: NodeId) -> std::result::Result<String, String> {
+async fn check_accounts(cx: &Context, node: NodeIndex) -> std::result::Result<String, String> {
     let result = ctl(&cx.world, node, &["check_message_accounts"]).await;
     judge_report(Check::AccountsBalance, &result, "do not balance");
     result
@@ -167,7 +167,7 @@ async fn await_route(cx: &Context, route: usize) {
 
 /// A full queue refuses until the repeats of earlier messages have drained, so the bound starts
 /// again when a refusal finds fewer of them.
-async fn await_confirm(cx: &Context, node: NodeId, route: usize) {
+async fn await_confirm(cx: &Context, node: NodeIndex, route: usize) {
     let since_ms = cx.now();
     let backlog = || with_checker(cx, |checker| checker.route_backlog(route, since_ms));
     let (mut deadline, mut fewest) = (cx.deadline(), backlog());

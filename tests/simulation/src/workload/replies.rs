@@ -10,7 +10,7 @@ use super::methods::short;
 use super::topology::{Address, VHOST};
 use super::{Context, content};
 use crate::checks::{Check, Faults};
-use crate::world::{NodeId, Stored};
+use crate::world::{NodeIndex, Stored};
 
 const DIRECT: &str = "amq.rabbitmq.reply-to";
 const EXPIRES_MS: u64 = 2000;
@@ -55,7 +55,7 @@ pub(super) async fn run(cx: Context) {
 }
 
 /// Keeps an idle caller on `node`. It awaits no reply, so it stays connected through long faults.
-pub(super) async fn run_idle(cx: Context, node: NodeId) {
+pub(super) async fn run_idle(cx: Context, node: NodeIndex) {
     while !cx.world.has_faults_ended() {
         // The connection has recorded the error, and the checks judge it.
         let _ = idle(&cx, node).await;
@@ -63,7 +63,7 @@ pub(super) async fn run_idle(cx: Context, node: NodeId) {
     }
 }
 
-async fn idle(cx: &Context, node: NodeId) -> Result<()> {
+async fn idle(cx: &Context, node: NodeIndex) -> Result<()> {
     let mut caller = Connection::open(cx, node, VHOST).await?;
     let (name, kind) = (
         format!("reply{}", caller.id),

@@ -9,9 +9,9 @@ use std::ops::Range;
 use super::rules::{Precedence, Rules};
 
 /// An index into [`Topology::queues`].
-pub(crate) type QueueId = usize;
+pub(crate) type QueueIndex = usize;
 /// The queues of a chain, in order.
-pub(crate) type Chain = Range<QueueId>;
+pub(crate) type Chain = Range<QueueIndex>;
 
 /// A TTL, delay or window that no run outlasts, but that a step of the clock exceeds.
 pub(crate) const LONG_MS: u64 = 30 * 60_000;
@@ -70,8 +70,8 @@ pub(crate) enum Stage {
     /// The queue of a federated route on its upstream.
     Link(usize),
     /// The delay queue, or the queue of the shovel, through which messages enter a queue.
-    Inlet(QueueId),
-    Queue(QueueId),
+    Inlet(QueueIndex),
+    Queue(QueueIndex),
 }
 
 impl Stage {
@@ -183,7 +183,7 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    pub(crate) fn queues(&self) -> impl Iterator<Item = QueueId> {
+    pub(crate) fn queues(&self) -> impl Iterator<Item = QueueIndex> {
         self.chains.iter().cloned().flatten()
     }
 
@@ -224,13 +224,13 @@ pub(crate) struct Topology {
     pub(crate) default_replicas: Option<usize>,
 }
 
-pub(crate) fn queue_name(queue: QueueId) -> String {
+pub(crate) fn queue_name(queue: QueueIndex) -> String {
     format!("q{queue}")
 }
 
 impl Topology {
     /// The route and the chain that contain `queue`.
-    pub(crate) fn locate(&self, queue: QueueId) -> (usize, Chain) {
+    pub(crate) fn locate(&self, queue: QueueIndex) -> (usize, Chain) {
         let found = self.routes.iter().enumerate().find_map(|(index, route)| {
             let chain = route.chains.iter().find(|chain| chain.contains(&queue))?;
             Some((index, chain.clone()))
@@ -239,12 +239,12 @@ impl Topology {
     }
 
     /// The queues that a message passes up to `queue`, including that one.
-    pub(crate) fn path_to(&self, queue: QueueId) -> &[Queue] {
+    pub(crate) fn path_to(&self, queue: QueueIndex) -> &[Queue] {
         &self.queues[self.locate(queue).1.start..=queue]
     }
 
     /// The outlet that feeds `queue`, unless it is the first of its chain.
-    pub(crate) fn fed_by(&self, queue: QueueId) -> Option<Outlet> {
+    pub(crate) fn fed_by(&self, queue: QueueIndex) -> Option<Outlet> {
         self.queues[queue.checked_sub(1)?].outlet
     }
 
@@ -257,7 +257,7 @@ impl Topology {
     }
 
     /// Whether `queue` gets a consumer after the faults. The other queues must empty by themselves.
-    pub(crate) fn is_drained(&self, id: QueueId) -> bool {
+    pub(crate) fn is_drained(&self, id: QueueIndex) -> bool {
         let queue = &self.queues[id];
         let empties = match queue.outlet {
             Some(Outlet::DeadLetters) => !queue.may(|it| !it.has_short_ttl()),
@@ -268,7 +268,7 @@ impl Topology {
     }
 
     /// Whether a shovel, a link or a job takes messages from `queue`.
-    pub(crate) fn has_mover(&self, queue: QueueId) -> bool {
+    pub(crate) fn has_mover(&self, queue: QueueIndex) -> bool {
         let outlet = self.queues[queue].outlet;
         !matches!(outlet, None | Some(Outlet::DeadLetters | Outlet::Worker))
             || self.fed_by(queue) == Some(Outlet::Federation { both_ways: true })
@@ -284,7 +284,7 @@ impl Topology {
     }
 
     /// The queue that `stage` is or leads to.
-    pub(crate) fn queue_of(&self, stage: Stage) -> QueueId {
+    pub(crate) fn queue_of(&self, stage: Stage) -> QueueIndex {
         match stage {
             Stage::Link(route) => self.routes[route].chains[0].start,
             Stage::Inlet(queue) | Stage::Queue(queue) => queue,
@@ -295,16 +295,16 @@ impl Topology {
         self.locate(self.queue_of(stage)).0
     }
 
-    pub(crate) fn delay_queue_name(&self, queue: QueueId) -> String {
+    pub(crate) fn delay_queue_name(&self, queue: QueueIndex) -> String {
         format!("amq.delayed.{}", self.inlet_address(queue).exchange)
     }
 
     /// Where `queue` passes its messages. The last queue of a chain passes on none.
-    pub(crate) fn next_address(&self, queue: QueueId) -> Address {
+    pub(crate) fn next_address(&self, queue: QueueIndex) -> Address {
         self.inlet_address(queue + usize::from(self.queues[queue].outlet.is_some()))
     }
 
-    pub(crate) fn inlet_address(&self, queue: QueueId) -> Address {
+    pub(crate) fn inlet_address(&self, queue: QueueIndex) -> Address {
         match self.queues[queue].inlet {
             Inlet::DefaultExchange => Address::queue(queue_name(queue)),
             _ => Address::exchange(format!("x{queue}")),

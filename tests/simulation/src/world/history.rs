@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{NodeId, World};
+use super::{NodeIndex, World};
 use crate::trace::has_reached;
 
 /// The ways in which an operator learns that durable messages are lost. No such loss may be silent.
@@ -22,15 +22,15 @@ const DAMAGE_REPORTS: [&str; 4] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    Started(NodeId),
+    Started(NodeIndex),
     /// The node's process ended, for any reason.
-    Ended(NodeId),
-    PowerCut(NodeId),
+    Ended(NodeIndex),
+    PowerCut(NodeIndex),
     /// The node may lack data that it had synced.
-    DataLost(NodeId),
+    DataLost(NodeIndex),
     /// The operator has begun to remove the node, and may give up its replicas.
-    RemovalStarted(NodeId),
-    ClockStepped(NodeId),
+    RemovalStarted(NodeIndex),
+    ClockStepped(NodeIndex),
 }
 
 /// How a message is stored.
@@ -49,7 +49,7 @@ pub(crate) struct Disturbance {
     /// `u64::MAX` while it lasts.
     pub(crate) until_ms: u64,
     /// `None` if any node may be affected.
-    pub(crate) node: Option<NodeId>,
+    pub(crate) node: Option<NodeIndex>,
     pub(crate) kind: DisturbanceKind,
 }
 
@@ -196,7 +196,7 @@ impl World {
     }
 
     /// Records a disturbance that lasts until the result is dropped.
-    pub(crate) fn disturb(&self, node: Option<NodeId>, kind: DisturbanceKind) -> Disturbing {
+    pub(crate) fn disturb(&self, node: Option<NodeIndex>, kind: DisturbanceKind) -> Disturbing {
         let mut all = self.0.disturbances.borrow_mut();
         all.push(Disturbance {
             from_ms: self.now_ms(),

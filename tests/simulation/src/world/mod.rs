@@ -30,7 +30,7 @@ use process::Machine;
 pub(crate) use process::{DATA_DIR, HTTP_IP, Outage};
 
 /// The number of a node and its machine, from 1.
-pub(crate) type NodeId = usize;
+pub(crate) type NodeIndex = usize;
 
 /// The machine of the clients and the operator. It never fails.
 pub(crate) const CLIENTS: usize = 100;
@@ -61,7 +61,7 @@ struct State {
     standalone_until_ms: Cell<u64>,
     fewest_members: Cell<usize>,
     /// The nodes that the operator may have taken out of groups.
-    excluded: RefCell<BTreeSet<NodeId>>,
+    excluded: RefCell<BTreeSet<NodeIndex>>,
     members_lock: Arc<Mutex<()>>,
     history: RefCell<Vec<history::Recorded>>,
     disturbances: RefCell<Vec<Disturbance>>,
@@ -135,39 +135,39 @@ impl World {
     }
 
     /// Connects to a node's AMQP port.
-    pub(crate) async fn connect(&self, node: NodeId) -> io::Result<network::Stream> {
+    pub(crate) async fn connect(&self, node: NodeIndex) -> io::Result<network::Stream> {
         network::connect(self.address(node)).await
     }
 
-    pub(crate) fn address(&self, node: NodeId) -> SocketAddr {
+    pub(crate) fn address(&self, node: NodeIndex) -> SocketAddr {
         SocketAddr::new(network::ip(node), AMQP_PORT)
     }
 
-    pub(crate) fn name(&self, node: NodeId) -> String {
+    pub(crate) fn name(&self, node: NodeIndex) -> String {
         self.plan().node_name(node)
     }
 
     /// All machines, whatever their role.
-    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn nodes(&self) -> Vec<NodeIndex> {
         (1..=self.0.machines.len()).collect()
     }
 
     /// The nodes that clients may use.
-    pub(crate) fn members(&self) -> Vec<NodeId> {
+    pub(crate) fn members(&self) -> Vec<NodeIndex> {
         self.with_roles(&[Role::Member, Role::Leaving])
     }
 
-    pub(crate) fn with_roles(&self, roles: &[Role]) -> Vec<NodeId> {
+    pub(crate) fn with_roles(&self, roles: &[Role]) -> Vec<NodeIndex> {
         let mut nodes = self.nodes();
         nodes.retain(|node| roles.contains(&self.role(*node)));
         nodes
     }
 
-    pub(crate) fn role(&self, node: NodeId) -> Role {
+    pub(crate) fn role(&self, node: NodeIndex) -> Role {
         self.machine(node).role.get()
     }
 
-    pub(crate) fn set_role(&self, node: NodeId, role: Role) {
+    pub(crate) fn set_role(&self, node: NodeIndex, role: Role) {
         self.note(format_args!("n{node} is {role:?}"));
         self.machine(node).role.set(role);
         if role == Role::Joining {
@@ -178,11 +178,11 @@ impl World {
     }
 
     /// Notes that groups may continue without `node`, with fewer replicas than they asked for.
-    pub(crate) fn may_remove_replicas(&self, node: NodeId) {
+    pub(crate) fn may_remove_replicas(&self, node: NodeIndex) {
         self.0.excluded.borrow_mut().insert(node);
     }
 
-    pub(crate) fn is_listening(&self, node: NodeId) -> bool {
+    pub(crate) fn is_listening(&self, node: NodeIndex) -> bool {
         network::with(|network| network.is_listening(node, AMQP_PORT))
     }
 
@@ -210,16 +210,16 @@ impl World {
         Arc::clone(&self.0.members_lock).lock_owned().await
     }
 
-    pub(crate) fn hardware(&self, node: NodeId) -> MutexGuard<'_, Hardware> {
+    pub(crate) fn hardware(&self, node: NodeIndex) -> MutexGuard<'_, Hardware> {
         self.machine(node).hardware.lock()
     }
 
-    pub(crate) fn disk(&self, node: NodeId) -> SimDisk {
+    pub(crate) fn disk(&self, node: NodeIndex) -> SimDisk {
         self.hardware(node).disk.clone()
     }
 
     /// Lets another program fill the node's disk up to `free_bytes`, or with `None` release it.
-    pub(crate) fn set_free_space(&self, node: NodeId, free_bytes: Option<u64>) {
+    pub(crate) fn set_free_space(&self, node: NodeIndex, free_bytes: Option<u64>) {
         let disk = self.disk(node);
         disk.set_capacity(DISK_BYTES);
         if let Some(free_bytes) = free_bytes {
@@ -243,7 +243,7 @@ impl World {
         trace::fail(check, detail);
     }
 
-    fn machine(&self, node: NodeId) -> &Machine {
+    fn machine(&self, node: NodeIndex) -> &Machine {
         &self.0.machines[node - 1]
     }
 }

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use super::{DisturbanceKind, Event, NodeId, Plan, Role, World};
+use super::{DisturbanceKind, Event, NodeIndex, Plan, Role, World};
 use crate::disk::RESERVE_DIR;
 use crate::host::{Hardware, new_process};
 use crate::kernel::Process;
@@ -100,7 +100,7 @@ pub(super) fn write_cookie() -> io::Result<String> {
 }
 
 impl Machine {
-    pub(super) fn new(node: NodeId, plan: &Plan, cookie: &str, random: &mut Random) -> Machine {
+    pub(super) fn new(node: NodeIndex, plan: &Plan, cookie: &str, random: &mut Random) -> Machine {
         let is_initial = node <= plan.nodes;
         let mut settings = BTreeMap::from(SETTINGS.map(|(k, v)| (k.to_owned(), v.to_owned())));
         settings.insert("leveret.node_name".into(), plan.node_name(node));
@@ -138,7 +138,7 @@ impl Machine {
 }
 
 /// Keeps a node from starting until it is dropped.
-pub(crate) struct Outage(World, NodeId);
+pub(crate) struct Outage(World, NodeIndex);
 
 impl Drop for Outage {
     fn drop(&mut self) {
@@ -149,7 +149,7 @@ impl Drop for Outage {
 
 impl World {
     /// Replaces the list of nodes that the node forms or joins a cluster with.
-    pub(crate) fn set_node_list(&self, node: NodeId, listed: &[NodeId]) {
+    pub(crate) fn set_node_list(&self, node: NodeIndex, listed: &[NodeIndex]) {
         let mut settings = self.machine(node).settings.borrow_mut();
         settings.retain(|key, _| !key.starts_with(NODE_LIST));
         settings.extend(
@@ -160,50 +160,50 @@ impl World {
     }
 
     /// Changes a setting of the node, from its next start on.
-    pub(crate) fn configure(&self, node: NodeId, key: &str, value: impl ToString) {
+    pub(crate) fn configure(&self, node: NodeIndex, key: &str, value: impl ToString) {
         let mut settings = self.machine(node).settings.borrow_mut();
         settings.insert(key.to_owned(), value.to_string());
     }
 
-    pub(crate) fn config(&self, node: NodeId) -> Config {
+    pub(crate) fn config(&self, node: NodeIndex) -> Config {
         let settings = self.machine(node).settings.borrow();
         let lines = settings.iter().map(|(k, v)| format!("{k} = {v}\n"));
         Config::from_text(&lines.collect::<String>(), "simulation").expect("valid settings")
     }
 
-    pub(crate) fn is_running(&self, node: NodeId) -> bool {
+    pub(crate) fn is_running(&self, node: NodeIndex) -> bool {
         self.server(node).is_some()
     }
 
-    pub(crate) fn process(&self, node: NodeId) -> Option<Rc<Process>> {
+    pub(crate) fn process(&self, node: NodeIndex) -> Option<Rc<Process>> {
         Some(Rc::clone(&self.server(node)?.process))
     }
 
     /// The stand-in for the node's control socket. Call it through [`World::run_in`].
-    pub(crate) fn control(&self, node: NodeId) -> Option<Control> {
+    pub(crate) fn control(&self, node: NodeIndex) -> Option<Control> {
         self.server(node)?.control.0.lock().clone()
     }
 
     /// Starts the node now, and again after each fault.
-    pub(crate) fn start(&self, node: NodeId) {
+    pub(crate) fn start(&self, node: NodeIndex) {
         self.machine(node).is_enabled.set(true);
         self.launch(node, Presence::Here);
     }
 
     /// Stops the node with SIGTERM. It stays off until [`World::start`].
-    pub(crate) async fn stop(&self, node: NodeId) {
+    pub(crate) async fn stop(&self, node: NodeIndex) {
         self.machine(node).is_enabled.set(false);
         self.terminate(node).await;
     }
 
     /// Kills the node. It stays off until [`World::start`].
-    pub(crate) fn kill(&self, node: NodeId) {
+    pub(crate) fn kill(&self, node: NodeIndex) {
         self.machine(node).is_enabled.set(false);
         self.end_server(node);
     }
 
     /// Kills the node if it runs, and gives it an empty disk.
-    pub(crate) fn wipe(&self, node: NodeId) {
+    pub(crate) fn wipe(&self, node: NodeIndex) {
         let _outage = self.crash(node);
         self.note(format_args!("n{node} gets an empty disk"));
 
@@ -211,12 +211,12 @@ impl World {
     }
 
     /// How often the machine has joined as a new node.
-    pub(crate) fn admissions(&self, node: NodeId) -> usize {
+    pub(crate) fn admissions(&self, node: NodeIndex) -> usize {
         self.machine(node).admissions.get()
     }
 
     /// Sends SIGTERM, and waits for the exit.
-    pub(crate) async fn terminate(&self, node: NodeId) -> Outage {
+    pub(crate) async fn terminate(&self, node: NodeIndex) -> Outage {
         let outage = self.outage(node);
         if let Some(server) = self.server(node) {
             self.note(format_args!("n{node} gets SIGTERM"));
@@ -234,13 +234,13 @@ impl World {
     }
 
     /// Kills the node's process.
-    pub(crate) fn crash(&self, node: NodeId) -> Outage {
+    pub(crate) fn crash(&self, node: NodeIndex) -> Outage {
         self.end_server(node);
         self.outage(node)
     }
 
     /// Ends all processes of the machine, and loses a random part of the unsynced writes.
-    pub(crate) fn cut_power(&self, node: NodeId) -> Outage {
+    pub(crate) fn cut_power(&self, node: NodeIndex) -> Outage {
         network::with(|network| network.power_off(node));
         for tool in self.machine(node).tools.take() {
             tool.kill();
@@ -258,7 +258,7 @@ impl World {
     /// Runs a blocking program on the node's machine. Returns `None` if it was killed.
     pub(crate) async fn run_on<T: 'static>(
         &self,
-        node: NodeId,
+        node: NodeIndex,
         program: impl FnOnce() -> T + 'static,
     ) -> Option<T> {
         let machine = self.machine(node);
@@ -273,7 +273,7 @@ impl World {
     /// Runs a task in the node's process. Returns `None` if there is none, or if it ends first.
     pub(crate) async fn run_in<T: 'static>(
         &self,
-        node: NodeId,
+        node: NodeIndex,
         task: impl Future<Output = T> + 'static,
     ) -> Option<T> {
         self.run_until_killed(&self.process(node)?, task).await
@@ -291,16 +291,16 @@ impl World {
         }
     }
 
-    fn server(&self, node: NodeId) -> Option<Rc<Server>> {
+    fn server(&self, node: NodeIndex) -> Option<Rc<Server>> {
         self.machine(node).server.borrow().clone()
     }
 
-    fn outage(&self, node: NodeId) -> Outage {
+    fn outage(&self, node: NodeIndex) -> Outage {
         self.machine(node).outages.update(|count| count + 1);
         Outage(self.clone(), node)
     }
 
-    fn end_server(&self, node: NodeId) {
+    fn end_server(&self, node: NodeIndex) {
         if let Some(server) = self.machine(node).server.take() {
             server.process.kill();
             network::with(|network| network.close_orphans());
@@ -323,7 +323,7 @@ impl World {
     }
 
     /// Starts the node's process, unless it runs or must stay down.
-    fn launch(&self, node: NodeId, presence: Presence) {
+    fn launch(&self, node: NodeIndex, presence: Presence) {
         let machine = self.machine(node);
         if machine.outages.get() > 0 {
             return;
@@ -356,12 +356,12 @@ impl World {
         });
     }
 
-    fn is_disk_full(&self, node: NodeId) -> bool {
+    fn is_disk_full(&self, node: NodeIndex) -> bool {
         let space = self.disk(node).space(Path::new(RESERVE_DIR));
         space.is_ok_and(|space| space.available_bytes < 1 << 20)
     }
 
-    fn on_exit(&self, node: NodeId, exit: Result<Exit, String>, is_terminated: bool) {
+    fn on_exit(&self, node: NodeIndex, exit: Result<Exit, String>, is_terminated: bool) {
         self.end_server(node);
         let reason = match exit {
             Ok(Exit::Restart(presence)) => return self.launch(node, presence),

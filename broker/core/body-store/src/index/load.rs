@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_queue::checkpoint::{BlockAddress, Load};
 use leveret_queue::{Block, EntryError};
 use leveret_storage::Damage;

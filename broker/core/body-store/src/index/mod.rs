@@ -21,7 +21,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_cluster::{GroupId, LogStore};
+use leveret_bytes::GroupId;
+use leveret_cluster::LogStore;
 use leveret_queue::checkpoint::{BlockAddress, Load, Locate};
 use leveret_queue::{Block, BlockFile, EntryError, QueueState};
 use leveret_storage::checkpoint;
@@ -123,7 +124,7 @@ impl IndexStore {
         let mut saver = Saver::new(&store, group, last);
         if let Err(error) = saver.save(&blocks, &damaged) {
             tracing::warn!(
-                group,
+                group = group.0,
                 %error,
                 "cannot write an index file; no message is lost, but memory and checkpoints grow \
                  until a write succeeds. Check the free disk space and the open-file limit"

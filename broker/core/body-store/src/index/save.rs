@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use leveret_cluster::{GroupId, LogStore};
+use leveret_bytes::GroupId;
+use leveret_cluster::LogStore;
 use leveret_queue::Block;
 use leveret_storage::checkpoint::{self, CheckpointError};
 use leveret_storage::index_file::{IndexFile, IndexId};

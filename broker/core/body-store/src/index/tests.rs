@@ -1,15 +1,17 @@
 use std::path::Path;
 
+use leveret_bytes::Location;
+use leveret_bytes::QueueId;
 use leveret_cluster::LogStoreConfig;
+use leveret_queue::RunSet;
 use leveret_queue::checkpoint::{decode_with, encode, encode_with};
-use leveret_queue::{Location, QueueId, RunSet};
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use leveret_storage::{Record, ReplayError};
 
 use super::*;
 
-const GROUP: GroupId = 1;
+const GROUP: GroupId = GroupId(1);
 const DIR: &str = "data/checkpoints";
 /// The number of messages whose index is just large enough for a file.
 const FILE_MESSAGES: u64 = 7000;
@@ -57,7 +59,7 @@ impl Group {
     fn checkpoint(&self, queues: &Queues) -> Result<usize, CheckpointError> {
         let states = queues.iter().map(|(_, state)| state);
         let state = (self.index).encode(GROUP, states, |locate| encode_with(queues, locate));
-        let covers = leveret_storage::Location::ZERO;
+        let covers = Location::ZERO;
         self.store.write_checkpoint(GROUP, covers, 1, &state)?;
         self.index.written(GROUP, &state);
         Ok(state.len())
@@ -84,7 +86,7 @@ impl Group {
 fn empty() -> Queues {
     let mut state = QueueState::fresh();
     state.levels.push(RunSet::default());
-    vec![(7, state)]
+    vec![(QueueId(7), state)]
 }
 
 /// Adds messages whose locations are so scattered that each takes about 10 bytes of index.

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_cluster::GroupId;
-use leveret_queue::{Location, Message, QueueId, Run, Seq, read_chunks};
+use leveret_bytes::{GroupId, Location, QueueId};
+use leveret_queue::{Message, Run, Seq, read_chunks};
 use leveret_storage::{Journal, RecordHeader};
 use parking_lot::Mutex;
 
@@ -94,7 +94,7 @@ impl BlockRequest {
     /// A block ends before a damaged record. The stream's own read of that reports the error.
     fn read(&self, journal: &Journal, may_block: bool) -> Option<Block> {
         let wanted = Wanted::of(self.group, self.stream, self.run);
-        let mut walk = journal.walk_segment(leveret_storage::Location::from_u64(self.position.0));
+        let mut walk = journal.walk_segment(self.position);
         if !may_block {
             walk = walk.exact().cached_only();
         }
@@ -111,7 +111,7 @@ impl BlockRequest {
             && block.records.end.0 - block.records.start.0 < self.bytes
             && (may_block || block.records.start.0 - self.position.0 < CACHED_SEARCH_BYTES)
             && let Some(Ok(record)) = walk.next_reading(is_read)
-            && self.run.covers(Location(record.location.to_u64()))
+            && self.run.covers(record.location)
         {
             if is_read(&record.header) {
                 read_chunks(&record.payload, self.stream, &mut seqs, &mut block.messages).ok()?;
@@ -119,7 +119,7 @@ impl BlockRequest {
             } else if wanted.may_be_in(&record.header) {
                 break;
             }
-            block.records.end = Location(walk.position().to_u64());
+            block.records.end = walk.position();
             if block.messages.is_empty() {
                 (block.records.start, block.record_bytes) = (block.records.end, 0);
             }
@@ -176,7 +176,7 @@ impl BodyStore {
             let offsets = start + skipped_bytes..start + skipped_bytes + bytes;
             for offset in offsets.step_by(PREFETCH_STEP_BYTES as usize) {
                 let segment = from.segment().saturating_add((offset / size) as u32);
-                let at = leveret_storage::Location::new(segment, (offset % size) as u32);
+                let at = Location::new(segment, (offset % size) as u32);
                 journal.prefetch(at, PREFETCH_STEP_BYTES as usize);
             }
         }));

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use leveret_bytes::{Location, QueueId};
 use leveret_queue::memory::{Area, Charge};
-use leveret_queue::{Location, QueueId};
 use rustc_hash::FxHashMap;
 
 use super::piece::Piece;

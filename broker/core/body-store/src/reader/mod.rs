@@ -20,11 +20,11 @@ mod threads;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_host::sync::Condvar;
 use leveret_host::thread::JoinHandle;
-use leveret_queue::{Location, QueueId, Run, Seq, StoreError, Stored};
+use leveret_queue::{Run, Seq, StoreError, Stored};
 use leveret_storage::Journal;
 use parking_lot::Mutex;
 
@@ -124,7 +124,7 @@ impl Reader {
         if !self.shared.is_replicated.load(Ordering::Relaxed) || !location.is_journaled() {
             return None;
         }
-        let start = leveret_storage::Location::from_u64(location.0);
+        let start = location;
         let walk = || self.shared.journal.walk_segment(start).exact();
         let cached = walk().cached_only().next_reading(|_| false)?.ok();
         let record =

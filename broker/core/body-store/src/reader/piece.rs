@@ -4,9 +4,10 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, STAGED};
+use leveret_bytes::{GroupId, Location, QueueId};
+use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE, STAGED};
 use leveret_queue::entry::batch::read_messages;
-use leveret_queue::{EntryBuf, Location, Message, QueueId, Seq, StoreError, Stored};
+use leveret_queue::{EntryBuf, Message, Seq, StoreError, Stored};
 use leveret_storage::{Journal, ReadError, RecordHeader, RecordKind};
 
 /// A piece ends after the record that brings its messages to this size.
@@ -117,8 +118,8 @@ impl Piece {
         mode: Mode,
     ) -> Result<Piece, StoreError> {
         let mark = position.0 & Location::PAGED;
-        let marked = |at: leveret_storage::Location| Location(at.to_u64() | mark);
-        let start = leveret_storage::Location::from_u64(position.0 & !mark);
+        let marked = |at: Location| Location(at.0 | mark);
+        let start = Location(position.0 & !mark);
         let mut walk = journal.walk_segment(start).skipping_damage().exact();
         if mode == Mode::Cached {
             walk = walk.cached_only();

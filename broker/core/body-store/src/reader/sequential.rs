@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_queue::Location;
+use leveret_bytes::Location;
 
 use super::piece::{Mode, Wanted};
 use super::{Reader, Shared, Walked};

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_queue::{PEEK_BYTES_MAX, QueueId, Run, Store};
+use leveret_bytes::QueueId;
+use leveret_queue::{PEEK_BYTES_MAX, Run, Store};
 
 use super::LocatorBuilder;
 use super::piece::bytes_of;

@@ -7,9 +7,9 @@ use leveret_storage::{JournalConfig, RecordKind};
 
 use super::*;
 
-pub(super) const GROUP: GroupId = 1;
-pub(super) const QUEUE: QueueId = 1;
-pub(super) const OTHER_QUEUE: QueueId = 2;
+pub(super) const GROUP: GroupId = GroupId(1);
+pub(super) const QUEUE: QueueId = QueueId(1);
+pub(super) const OTHER_QUEUE: QueueId = QueueId(2);
 
 pub(super) struct Writer {
     pub journal: Arc<Journal>,
@@ -28,7 +28,7 @@ impl Writer {
             ..JournalConfig::new(Path::new("data"))
         };
         let disk = Arc::new(SimDisk::new());
-        let (events, start) = (Box::new(|_| ()), leveret_storage::Location::ZERO);
+        let (events, start) = (Box::new(|_| ()), Location::ZERO);
         let opened = Journal::open(config, disk.clone(), events, start, &mut |_| Ok(()));
         let mut machine = Machine::new(GROUP);
         machine.create(QUEUE, Settings::default(), 0);
@@ -49,7 +49,7 @@ impl Writer {
                 exchange: b"",
                 routing_key: b"",
                 properties: &[0, 0],
-                body: &[&vec![queue as u8; size]],
+                body: &[&vec![queue.0 as u8; size]],
                 persistent: true,
                 expiration_ms: None,
                 priority: 0,
@@ -62,13 +62,13 @@ impl Writer {
         let (journal, payload) = (&self.journal, entry.finish(None).to_bytes());
         let at = journal.append(RecordKind::Entry, 0, group, 0, 0, payload, true);
         journal.wait_durable(journal.end()).expect("written");
-        Location(at.expect("appended").to_u64())
+        Location(at.expect("appended").0)
     }
 
     /// Ends the first segment.
     pub fn seal(&mut self) {
         self.journal.abandon_segment(1).expect("sealed");
-        assert!(self.write(GROUP + 1, &[]).segment() > 1);
+        assert!(self.write(GROUP.plus(1), &[]).segment() > 1);
     }
 
     pub fn reader(&self) -> Reader {
@@ -91,7 +91,7 @@ fn run(first: Seq, count: u32, location: Location) -> Run {
 fn try_read(reader: &Reader, run: Run) -> Result<(Vec<Seq>, u64), StoreError> {
     let mut out = Vec::new();
     let examined = reader.try_read(GROUP, QUEUE, run, &mut out)?;
-    let is_intact = |m: &Stored| m.message.body().iter().all(|byte| *byte == QUEUE as u8);
+    let is_intact = |m: &Stored| m.message.body().iter().all(|byte| *byte == QUEUE.0 as u8);
     assert!(out.iter().all(is_intact));
     Ok((out.iter().map(|m| m.seq).collect(), examined))
 }
@@ -124,7 +124,7 @@ fn record_is_examined_once_for_many_single_reads() {
 fn records_of_other_groups_are_not_examined() {
     let mut writer = Writer::new();
     let at = writer.write(GROUP, &[(QUEUE, 100)]);
-    writer.write(GROUP + 1, &[(OTHER_QUEUE, 60_000)]);
+    writer.write(GROUP.plus(1), &[(OTHER_QUEUE, 60_000)]);
     writer.write(GROUP, &[(QUEUE, 100)]);
     let (seqs, examined) = try_read(&writer.reader(), run(1, 2, at)).expect("cached");
     assert_eq!(seqs, [1, 2]);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_host::Age;
-use leveret_queue::{Location, QueueId, Run, Seq, StoreError, Stored};
+use leveret_queue::{Run, Seq, StoreError, Stored};
 use parking_lot::MutexGuard;
 use rustc_hash::FxHashMap;
 
@@ -140,7 +140,7 @@ impl Reader {
 
     /// Blocks for at most `timeout` while a request of the queue is open.
     pub(crate) fn wait_for(&self, queue: QueueId, timeout: Duration) {
-        let keys = (queue, 0, Location::START)..=(queue, Seq::MAX, Location::NONE);
+        let keys = (queue, 0, Location::ZERO)..=(queue, Seq::MAX, Location::NONE);
         let is_open = |work: &mut Work| work.answers.range(keys.clone()).any(|(_, a)| a.is_none());
         let mut work = self.shared.work.lock();
         let answered = &self.shared.answered;
@@ -258,7 +258,7 @@ impl Shared {
         if run.span > 0 && !locators.lists(wanted.queue, run.location) {
             // Between the messages of a sparse run lie mostly records that need not be read.
             let bytes = u64::from(run.span).min(u64::from(run.count) * Run::BYTES_PER_MESSAGE_MAX);
-            let at = leveret_storage::Location::from_u64(run.location.0 & !Location::PAGED);
+            let at = Location(run.location.0 & !Location::PAGED);
             let bytes = bytes.min(PREFETCH_BYTES_MAX.into()) as usize;
             self.journal_of(run.location).prefetch(at, bytes);
         }

@@ -5,8 +5,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
-use leveret_queue::QueueId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::account::{Account, Reason, Tally};
 use leveret_stats::{AccountReport, Departures};
 use leveret_topology::QueueInfo;
@@ -105,7 +104,7 @@ impl Accounts {
 
     /// A queue's account on the nodes that answer.
     pub fn cluster_queue(&self, queue: &QueueInfo) -> AccountReport {
-        self.sum(&QueueAccount(queue.group, queue.id.0))
+        self.sum(&QueueAccount(queue.group, queue.id))
     }
 
     fn sum(&self, query: &impl Query<Part = Self, Answer = AccountReport>) -> AccountReport {

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::{GroupId, is_durable};
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::is_durable;
 use leveret_topology::{NodeState, QueueInfo};
 
 use super::{Admin, AdminError};
@@ -184,12 +185,16 @@ impl DryRun<'_> {
     }
 
     /// The losses if a node's clients are disconnected, and no replica is given up.
-    fn without_clients_of(&self, node: u64) -> Vec<QueueLoss> {
+    fn without_clients_of(&self, node: NodeId) -> Vec<QueueLoss> {
         self.of_queues(|queue| exclusive_loss(queue, node))
     }
 
     /// The losses if the replicas on `node` are given up, and no unreachable node returns.
-    pub(super) fn without_replicas_of(&self, cluster: &ClusterParts, node: u64) -> Vec<QueueLoss> {
+    pub(super) fn without_replicas_of(
+        &self,
+        cluster: &ClusterParts,
+        node: NodeId,
+    ) -> Vec<QueueLoss> {
         let views = cluster.majorities.survey(SURVEY_TIMEOUT, |_| true);
         let mut survivors = cluster.detector.up_nodes();
         survivors.remove(&node);
@@ -216,13 +221,13 @@ impl DryRun<'_> {
 }
 
 /// An exclusive queue ends with the node of its connection.
-fn exclusive_loss(queue: &QueueInfo, node: u64) -> Option<Extent> {
+fn exclusive_loss(queue: &QueueInfo, node: NodeId) -> Option<Extent> {
     (queue.exclusive_owner?.node() == node).then_some(Extent::All)
 }
 
 /// The loss of a group of which only `survivors` remain. Without a majority, a durable group
 /// continues from its longest surviving log, and any other group starts again empty.
-fn extent(view: &GroupView, survivors: &BTreeSet<u64>) -> Option<Extent> {
+fn extent(view: &GroupView, survivors: &BTreeSet<NodeId>) -> Option<Extent> {
     let survives = |node| survivors.contains(&node) && !view.lost_logs.contains(&node);
     let has_heir = is_durable(view.id) && survivors.iter().any(|node| view.has_voter(*node));
     if view.has_majority(survives) {

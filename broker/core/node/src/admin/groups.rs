@@ -4,12 +4,11 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use leveret_bytes::MemberId;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{epoch_of, generation_of, node_of, raft_term};
+use leveret_cluster::raft::types::{Term, epoch_of, generation_of, node_of, raft_term};
 use leveret_stats::{GroupCondition, GroupReport, Place};
 use leveret_storage::Histogram;
 use leveret_topology::{PlacedGroup, ReplicaState};
@@ -24,9 +23,9 @@ pub struct GroupStatus {
     /// The group's id.
     pub number: GroupId,
     /// The leader's node. `None` also while the group has no majority.
-    pub leader: Option<u64>,
+    pub leader: Option<NodeId>,
     /// The Raft term.
-    pub term: u64,
+    pub term: Term,
     /// How often the group was recreated.
     pub generation: u32,
     /// The range of entry indexes in the local log, which is empty outside the group.
@@ -41,7 +40,7 @@ pub struct GroupStatus {
 #[derive(Clone, Debug)]
 pub struct ReplicaStatus {
     /// The member's node.
-    pub node: u64,
+    pub node: NodeId,
     /// The member's log epoch.
     pub epoch: u16,
     /// False for a learner.
@@ -93,7 +92,7 @@ impl Overview {
             GroupStatus {
                 number,
                 leader: self.leader_id(number),
-                term: last.map_or(0, |leader| raft_term(leader.term)),
+                term: last.map_or(Term(0), |leader| raft_term(leader.term)),
                 generation: generation(&topology, number),
                 log: 0..0,
                 members: placed.holders().map(one).collect(),
@@ -108,7 +107,7 @@ impl Overview {
             .collect()
     }
 
-    fn leader_id(&self, group: GroupId) -> Option<u64> {
+    fn leader_id(&self, group: GroupId) -> Option<NodeId> {
         self.queues.replicated_group(group)?.leader()
     }
 
@@ -159,7 +158,7 @@ impl Overview {
         };
         let up = cluster.detector.up_nodes();
         let voters = cluster.holders.voters_of(group);
-        let name = |id: &u64| cluster.rpc.name_of(*id);
+        let name = |id: &NodeId| cluster.rpc.name_of(*id);
         Place {
             leader: self.leader_id(group).and_then(|id| up.get(&id)).map(name),
             members: voters.iter().map(name).collect(),
@@ -196,7 +195,7 @@ impl ClusterParts {
             Role::Leading { term, .. } | Role::Elected { term } => (Some(self.groups.id()), term),
             Role::Following { term, leader } => (Some(node_of(leader)), term),
             Role::NoLeader { term } => (None, term),
-            Role::Stopped => (None, 0),
+            Role::Stopped => (None, Term(0)),
         };
         let leads = leader == Some(self.groups.id());
         let membership = raft.membership();
@@ -222,7 +221,7 @@ impl ClusterParts {
         }
     }
 
-    fn report(&self, up: &BTreeSet<u64>, number: u32, figures: &Figures) -> GroupReport {
+    fn report(&self, up: &BTreeSet<NodeId>, number: GroupId, figures: &Figures) -> GroupReport {
         let voters = figures.voters.len();
         let raft = self
             .groups
@@ -241,7 +240,7 @@ impl ClusterParts {
             group: number,
             leader: leader.map(|id| self.rpc.name_of(id)),
             leads: leader == Some(self.groups.id()),
-            term: figures.term,
+            term: figures.term.0,
             last_log_index: figures.last_log_index,
             commit_index: figures.committed_index,
             applied_index: figures.applied_index,

@@ -1,7 +1,7 @@
 //! The two steps of `transfer_leadership`. The first runs on the next leader, and the second on the
 //! current one.
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 
 use super::Admin;
 
@@ -15,7 +15,7 @@ impl Admin {
 
     /// Starts to transfer a group that this node leads, and returns whether that was possible.
     /// Blocks: do not call on a runtime thread.
-    pub fn hand_over_leadership(&self, group: GroupId, to: u64) -> bool {
+    pub fn hand_over_leadership(&self, group: GroupId, to: NodeId) -> bool {
         self.mode.member().is_some_and(|cluster| {
             let transfer = cluster.leadership.transfer_to_chosen(group, to);
             cluster.rpc.block_on(transfer).unwrap_or(false)

@@ -28,8 +28,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use leveret_bytes::Location;
 use leveret_host::sync::WaitMutex;
-use leveret_storage::Location;
 
 use crate::membership::drain::Drainer;
 use crate::membership::formation::Formation;

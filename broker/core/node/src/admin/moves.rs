@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::{GroupId, is_durable};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::is_durable;
 use leveret_host::Age;
 use leveret_queue::QueueView;
 use leveret_replication::Bundle;
 use leveret_topology::{
-    Command, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, QueueId, QueueInfo, ReplicaChoice, Topology,
+    Command, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, QueueInfo, ReplicaChoice, Topology,
 };
 
 use super::Admin;
@@ -155,7 +156,7 @@ impl QueueMoves<'_> {
 
     /// The queues of one group, joined where they share many messages.
     fn bundles(&self, group: GroupId, views: &[&QueueView]) -> Vec<Bundle> {
-        let ids = Vec::from_iter(views.iter().map(|view| QueueId(view.id)));
+        let ids = Vec::from_iter(views.iter().map(|view| view.id));
         let measured = (self.0.queue_mover)().and_then(|mover| mover.measure(group, &ids));
         split_weak(&measured.unwrap_or_else(|| views.iter().copied().map(unread).collect()))
     }
@@ -189,14 +190,14 @@ impl QueueMoves<'_> {
         let mut staying = BTreeMap::new();
         for (id, view) in &after {
             let topology = self.0.base.topology();
-            if let Some(queue) = topology.queue_by_id(QueueId(*id))
+            if let Some(queue) = topology.queue_by_id(*id)
                 && !topology.moves().wishes.contains_key(&queue.id)
             {
                 groups.entry(queue.group).or_default().push(view);
                 staying.insert(*id, Arc::clone(queue));
             }
         }
-        let describe = |(id, _): &(u64, u64)| {
+        let describe = |(id, _): &(QueueId, u64)| {
             let view = after.get(id)?;
             let earlier = before.get(id).map_or_else(|| events(view), events);
             Some(PlannedMove {

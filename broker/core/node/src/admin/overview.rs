@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_queue::ConsumerView;
 use leveret_stats::NodeCondition;
 use leveret_topology::{NodeInfo, NodeState};
@@ -23,7 +23,7 @@ use crate::{Base, Presence, Queues};
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     /// The node's id; 0 for a standalone node.
-    pub id: u64,
+    pub id: NodeId,
     /// The node's name.
     pub name: String,
     /// The metadata mark the node as up, and this node reaches it.
@@ -78,7 +78,7 @@ impl Overview {
     pub fn nodes(&self) -> Vec<NodeStatus> {
         let Some(cluster) = self.mode.member() else {
             return vec![NodeStatus {
-                id: 0,
+                id: NodeId(0),
                 name: self.base.name().to_owned(),
                 running: true,
                 partitioned: false,
@@ -99,14 +99,14 @@ impl Overview {
     }
 
     /// Whether this node is connected to `node`, or is that node.
-    pub fn is_reachable(&self, node: u64) -> bool {
+    pub fn is_reachable(&self, node: NodeId) -> bool {
         self.mode
             .member()
             .is_none_or(|cluster| cluster.detector.up_nodes().contains(&node))
     }
 
     /// Whether the process of a peer that does not answer may still run.
-    pub fn may_be_running(&self, node: u64) -> bool {
+    pub fn may_be_running(&self, node: NodeId) -> bool {
         self.mode
             .member()
             .is_some_and(|cluster| cluster.detector.may_be_running(node))
@@ -168,9 +168,7 @@ impl Overview {
             None => self
                 .queues
                 .group(consumer.queue.group)?
-                .with_machine(|machine| {
-                    machine.queue(consumer.queue.id.0)?.consumer(consumer.slot)
-                }),
+                .with_machine(|machine| machine.queue(consumer.queue.id)?.consumer(consumer.slot)),
         }
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
+
 use crate::Base;
 use crate::replicas::mode::Mode;
 use crate::replicas::peer_clocks::decode_wall_ms;
@@ -26,12 +28,12 @@ impl Peers {
     }
 
     /// This node's id among its peers. `None` unless it is a member of a cluster.
-    pub fn own_id(&self) -> Option<u64> {
+    pub fn own_id(&self) -> Option<NodeId> {
         self.rpc().map(|rpc| rpc.id())
     }
 
     /// The id of the first member whose name `matches` accepts.
-    pub fn find(&self, matches: impl Fn(&str) -> bool) -> Option<u64> {
+    pub fn find(&self, matches: impl Fn(&str) -> bool) -> Option<NodeId> {
         self.rpc()?;
         Some(
             self.base
@@ -43,7 +45,7 @@ impl Peers {
     }
 
     /// A node's name, or `node <id>` if it is unknown.
-    pub fn name_of(&self, id: u64) -> String {
+    pub fn name_of(&self, id: NodeId) -> String {
         let rpc = self.rpc().filter(|rpc| rpc.id() != id);
         rpc.map_or_else(|| self.base.name().to_owned(), |rpc| rpc.name_of(id))
     }
@@ -75,13 +77,13 @@ impl Peers {
     }
 
     /// The id under which queries reach the node with this name, which may be this node.
-    pub(crate) fn id_of(&self, name: &str) -> Option<u64> {
+    pub(crate) fn id_of(&self, name: &str) -> Option<NodeId> {
         let own = (name == self.base.name()).then(|| self.nodes().own_id());
         own.or_else(|| self.find(|member| member == name))
     }
 
     /// The clock of a peer's host in Unix milliseconds, or `None` after `timeout`.
-    pub fn wall_ms_of(&self, node: u64, timeout: Duration) -> Option<u64> {
+    pub fn wall_ms_of(&self, node: NodeId, timeout: Duration) -> Option<u64> {
         decode_wall_ms(&self.rpc()?.ask(node, &PeerRequest::Clock, timeout)?)
     }
 }

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_host::Age;
-use leveret_topology::QueueId;
 
 use super::{Admin, GroupCheck, StopRisk, Verdict};
 

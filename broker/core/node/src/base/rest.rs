@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use leveret_storage::{Journal, Location};
+use leveret_bytes::Location;
+use leveret_storage::Journal;
 
 use crate::Base;
 

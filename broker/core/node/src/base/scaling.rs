@@ -1,6 +1,5 @@
 //! What grows with the size of the host, and what must not.
 
-use leveret_cluster::GroupId;
 use leveret_config::Config;
 
 /// The most workers: as configured, or the cores less an eighth for the journal and the kernel.
@@ -23,8 +22,8 @@ pub(crate) fn active_workers(config: &Config) -> usize {
 
 /// The number of local groups that get new queues. A fanout is stored once for each group, so the
 /// host has no say in it.
-pub(crate) fn local_groups(config: &Config) -> GroupId {
-    const DEFAULT: GroupId = 4;
+pub(crate) fn local_groups(config: &Config) -> u32 {
+    const DEFAULT: u32 = 4;
     if config.explicit.queue_groups {
         DEFAULT.max(config.cluster.queue_groups.into())
     } else {

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use leveret_body_store::BodyStore;
-use leveret_bytes::{HasClusterVersion, HasDataVersion};
+use leveret_bytes::{HasClusterVersion, HasDataVersion, Location, NodeId};
 use leveret_cluster::LogStore;
 use leveret_cluster::version::Version;
 use leveret_config::Config;
 use leveret_host::machine::host_name;
 use leveret_net::RefusalLog;
 use leveret_stats::Logins;
-use leveret_storage::Location;
 use leveret_topology::{Budget, Compatibility, QuorumRules, Routing, Topology};
 use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
@@ -208,7 +207,7 @@ impl Base {
     }
 
     /// Records a peer's alarms, and blocks or unblocks this node's publishers.
-    pub fn set_peer_alarms(&self, node: u64, memory: bool, disk: bool) {
+    pub fn set_peer_alarms(&self, node: NodeId, memory: bool, disk: bool) {
         self.blocker.set_peer_alarms(node, memory, disk);
     }
 

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use leveret_bytes::GroupId;
+use leveret_cluster::OpenError;
 use leveret_cluster::version::Version;
-use leveret_cluster::{GroupId, OpenError};
 use leveret_storage::RecoveryReport;
 use leveret_topology::Refusal;
 

@@ -430,6 +430,8 @@ pub struct ConsumerReport {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::GroupId;
+    use leveret_bytes::QueueId;
     use leveret_queue::ConsumerSlot;
 
     use super::*;
@@ -438,8 +440,8 @@ mod tests {
     fn waiters_resume_in_order_while_there_is_credit() {
         let outbox = Outbox::default();
         let waiter = |key| Waiter {
-            group: 1,
-            queue: 1,
+            group: GroupId(1),
+            queue: QueueId(1),
             consumer: ConsumerSlot::from_key(key),
         };
         assert!(!outbox.wait_room(waiter(0)), "there is room");

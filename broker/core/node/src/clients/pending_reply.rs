@@ -11,9 +11,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location};
 use leveret_queue::{ConsumerSlot, GetResult, StreamAnswer};
-use leveret_storage::Location;
 use leveret_topology::{Outcome, Refusal};
 use parking_lot::Mutex;
 
@@ -290,23 +289,24 @@ impl Asked {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::QueueId;
     use leveret_queue::{ConsumerSpec, Machine, Settings};
 
     use super::*;
 
     #[test]
     fn untaken_attach_answer_leaves_an_orphan() {
-        let mut machine = Machine::new(1);
-        machine.create(1, Settings::default(), 0);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), Settings::default(), 0);
         let spec = ConsumerSpec {
             passive: true,
             ..ConsumerSpec::new(Arc::new(()), 0)
         };
-        let slot = machine.consume(1, spec, 0);
+        let slot = machine.consume(QueueId(1), spec, 0);
         let orphans = Arc::new(Orphans::default());
         let attached = |answer: Option<ConsumerSlot>| {
             let reply = PendingReply::new(Question::Attach, Arc::default());
-            reply.track_orphan(300, &orphans);
+            reply.track_orphan(GroupId(300), &orphans);
             reply.answer(Answer::Attached(answer));
             reply
         };
@@ -316,7 +316,10 @@ mod tests {
         drop(taken);
         assert!(orphans.take().is_empty());
         drop(attached(slot));
-        assert_eq!(orphans.take(), [(300, slot.expect("the queue is there"))]);
+        assert_eq!(
+            orphans.take(),
+            [(GroupId(300), slot.expect("the queue is there"))]
+        );
         assert!(orphans.take().is_empty());
     }
 }

@@ -3,6 +3,7 @@
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
+use leveret_bytes::NodeId;
 use leveret_queue::{Delivery, Link, Message};
 use parking_lot::RwLock;
 use rustc_hash::{FxBuildHasher, FxHashMap};
@@ -38,8 +39,14 @@ pub(crate) fn tokens<'a>(exchange: &[u8], keys: impl Iterator<Item = &'a [u8]>) 
 }
 
 /// The id of the node that issued a token of the form `g<node id>.<random>`.
-pub(crate) fn home_of(token: &str) -> Option<u64> {
-    token.strip_prefix('g')?.split_once('.')?.0.parse().ok()
+pub(crate) fn home_of(token: &str) -> Option<NodeId> {
+    token
+        .strip_prefix('g')?
+        .split_once('.')?
+        .0
+        .parse()
+        .map(NodeId)
+        .ok()
 }
 
 /// The `number` of each delivery to this token. It tells a channel's reply consumers apart, because
@@ -128,7 +135,7 @@ mod tests {
 
     #[test]
     fn reply_token_names_its_home_node() {
-        assert_eq!(home_of("g12.abc"), Some(12));
+        assert_eq!(home_of("g12.abc"), Some(NodeId(12)));
         for other in ["", "spec", "g1abc", "g.abc", "gx.abc", "12.abc"] {
             assert_eq!(home_of(other), None, "{other}");
         }

@@ -1,9 +1,8 @@
 //! The input and the results of a write to a queue group, local or replicated.
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location};
 use leveret_queue::{EntryBuilder, SettleRange};
 use leveret_replication::session::Refused;
-use leveret_storage::Location;
 
 /// The part of a connection's batch that goes to one queue group.
 #[derive(Debug)]

@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_host::Age;
 use leveret_host::machine::anonymous_bytes;
 use leveret_queue::{Cursor, Shed, Store};

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::Location;
 use leveret_cluster::log::reclaim::RELOCATE_BYTES_MAX;
 use leveret_host::Age;
-use leveret_storage::{Location, SegmentInfo};
+use leveret_storage::SegmentInfo;
 
 use super::idle::{IdleWatch, sealed_bytes};
 use super::moved::{MoveWatch, unreserved_bytes};

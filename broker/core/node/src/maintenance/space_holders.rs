@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_topology::{Name, QueueId, QueueInfo};
+use leveret_bytes::QueueId;
+use leveret_topology::{Name, QueueInfo};
 
 use crate::{Base, QueueReports, Storage};
 
@@ -105,15 +106,15 @@ impl SpaceHolders {
             return Vec::new();
         }
         let views = self.reports.views_everywhere().into_iter();
-        let of_sessions = views.filter(|view| queues.contains(&QueueId(view.id)));
+        let of_sessions = views.filter(|view| queues.contains(&view.id));
         self.by_vhost(of_sessions.map(|view| (view.id, view.depth.ready)))
     }
 
     /// Adds up counts by queue id for the blocked virtual hosts. The largest sum comes first.
-    fn by_vhost(&self, counts: impl Iterator<Item = (u64, u64)>) -> Vec<Holding> {
+    fn by_vhost(&self, counts: impl Iterator<Item = (QueueId, u64)>) -> Vec<Holding> {
         let mut holdings = BTreeMap::<Name, Holding>::new();
         for (id, messages) in counts.filter(|(_, messages)| *messages > 0) {
-            let Some(queue) = self.base.topology().queue_by_id(QueueId(id)).cloned() else {
+            let Some(queue) = self.base.topology().queue_by_id(id).cloned() else {
                 continue;
             };
             let holding = holdings.entry(queue.vhost.clone()).or_insert(Holding {

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use leveret_bytes::Location;
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::log::reclaim::{self, RELOCATE_BYTES_MAX, Reclaim};
 use leveret_storage::checkpoint::CheckpointError;
@@ -41,7 +42,7 @@ impl Storage {
     }
 
     /// Where a member's next start begins to replay the journal.
-    pub(super) fn replay_start(&self) -> Option<leveret_storage::Location> {
+    pub(super) fn replay_start(&self) -> Option<Location> {
         let rafts = self.mode.member()?.groups.rafts();
         rafts.map(|raft| raft.covered().replay_from).min()
     }

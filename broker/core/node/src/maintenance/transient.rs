@@ -9,7 +9,8 @@
 
 use std::error::Error;
 
-use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::{LogStore, METADATA_GROUP};
 use leveret_config::Config;
 use leveret_queue::Machine;
 use leveret_storage::checkpoint::{self, Covers};
@@ -133,7 +134,7 @@ pub(crate) fn restore(
 
 /// A group's saved queues, and its notes.
 type Saved = (
-    Vec<(leveret_queue::QueueId, leveret_queue::QueueState)>,
+    Vec<(QueueId, leveret_queue::QueueState)>,
     leveret_queue::checkpoint::Sections,
 );
 
@@ -143,7 +144,7 @@ fn decode(mut data: &[u8]) -> Option<Vec<(GroupId, Saved)>> {
         let (length, rest) = rest.split_first_chunk()?;
         let (state, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         let saved = leveret_queue::checkpoint::decode_whole(state, &mut |_| None).ok()?;
-        groups.push((u32::from_le_bytes(*id), saved));
+        groups.push((GroupId(u32::from_le_bytes(*id)), saved));
         data = rest;
     }
     Some(groups)

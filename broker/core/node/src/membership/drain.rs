@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::NodeId;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
@@ -221,7 +222,8 @@ impl Drainer {
             return true;
         }
         let (up, membership) = (self.detector.up_nodes(), raft.membership());
-        let takes = |id: u64| !may_lead || (up.contains(&id) && !self.holders.is_drained_node(id));
+        let takes =
+            |id: NodeId| !may_lead || (up.contains(&id) && !self.holders.is_drained_node(id));
         let mut voters = membership.voter_ids().map(node_of);
         !voters.any(|id| id != self.groups.id() && takes(id))
     }

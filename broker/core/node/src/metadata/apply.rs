@@ -82,7 +82,7 @@ impl MetadataLog {
             if new != settings(&queue, before)
                 && let Some(group) = self.queues.group_handle(queue.group)
             {
-                group.update(queue.id.0, new, now_ms, &mut follow_up);
+                group.update(queue.id, new, now_ms, &mut follow_up);
             }
         }
         drop(metadata);
@@ -94,15 +94,15 @@ impl MetadataLog {
         let version = self.base.store.data_version();
         for queue in &outcome.queues_created {
             let (vhost, name) = (&queue.vhost, &queue.name);
-            history::report(queue.id.0, || history::Event::Declared { vhost, name });
+            history::report(queue.id, || history::Event::Declared { vhost, name });
             if let Some(group) = self.queues.group_handle(queue.group) {
-                group.create(queue.id.0, settings(queue, version), now_ms, follow_up);
+                group.create(queue.id, settings(queue, version), now_ms, follow_up);
             }
         }
         for change in &outcome.queues_changed {
             if change.before.name != change.after.name {
                 // Clients know an ending queue only by its former name.
-                history::report(change.before.id.0, || history::Event::Deleted);
+                history::report(change.before.id, || history::Event::Deleted);
                 self.base.connections.queue_deleted(&change.before);
             }
             let old = settings(&change.before, version);
@@ -111,27 +111,27 @@ impl MetadataLog {
                 continue;
             }
             if let Some(group) = self.queues.group_handle(change.after.group) {
-                group.update(change.after.id.0, new, now_ms, follow_up);
+                group.update(change.after.id, new, now_ms, follow_up);
             }
             if new.durable && !old.durable && !self.queues.is_replicated() {
                 self.queues.add_backlog(&change.after);
             }
             if change.after.is_ending() && !self.queues.is_replicated() {
                 // If it owes nothing, it is gone before the command is answered.
-                follow_up.unused.push(change.after.id.0);
+                follow_up.unused.push(change.after.id);
             }
         }
         for queue in &outcome.queues_deleted {
-            history::report(queue.id.0, || history::Event::Deleted);
+            history::report(queue.id, || history::Event::Deleted);
             self.base.connections.queue_deleted(queue);
-            self.base.tracing().queue_deleted(queue.id.0, now_ms);
-            self.base.bodies.retries().set(queue.id.0, None);
-            self.base.bodies.retries().set_resending(queue.id.0, false);
+            self.base.tracing().queue_deleted(queue.id, now_ms);
+            self.base.bodies.retries().set(queue.id, None);
+            self.base.bodies.retries().set_resending(queue.id, false);
             if let Some(group) = self.queues.group_handle(queue.group) {
-                group.remove(queue.id.0, now_ms, follow_up);
+                group.remove(queue.id, now_ms, follow_up);
             }
             if let Some(cluster) = self.cluster() {
-                cluster.groups.forget_moved(queue.id.0);
+                cluster.groups.forget_moved(queue.id);
             }
         }
     }
@@ -178,7 +178,7 @@ impl MetadataLog {
         for change in &outcome.queues_changed {
             let (before, after) = (&change.before, &change.after);
             let concurrency = self.base.topology().dispatch(after).key_concurrency;
-            let check = |check| self.base.connections.check_consumers_of(after.id.0, check);
+            let check = |check| self.base.connections.check_consumers_of(after.id, check);
             // A new action gives a timeout to a queue that has none by default.
             let may_gain_timeout = self.base.compatibility().classic_timeout.is_none();
             if may_gain_timeout

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use leveret_storage::Location;
+use leveret_bytes::Location;
 use leveret_topology::{
     Command, DeclareQueue, Name, Pattern, QuorumRules, Refusal, SetPolicy, setting,
 };

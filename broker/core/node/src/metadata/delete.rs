@@ -4,7 +4,7 @@
 //! That lock does not stop a publish or a consumer that has already looked its queue up. The check
 //! therefore also marks the queue under its group's lock, and the queue refuses them from then on.
 
-use leveret_storage::Location;
+use leveret_bytes::{Location, QueueId};
 use leveret_topology::{Command, QueueInfo, Refusal, Topology};
 
 use crate::queues::UnusedQueues;
@@ -34,7 +34,7 @@ impl MetadataLog {
         is_conditional: bool,
         check: impl Fn(u64, u32) -> Result<(), Refusal>,
     ) -> Result<(u64, Option<Location>), Refusal> {
-        let id = queue.id.0;
+        let id = queue.id;
         let Some(((_, mut delete), group)) =
             (self.queues.delete_command(id)).zip(self.queues.group(queue.group))
         else {
@@ -90,7 +90,7 @@ impl MetadataLog {
 }
 
 impl UnusedQueues for MetadataLog {
-    fn delete_unused(&self, id: u64) {
+    fn delete_unused(&self, id: QueueId) {
         let Some((queue, mut delete)) = self.queues.delete_command(id) else {
             return;
         };

@@ -63,7 +63,7 @@ pub(crate) fn load(rules: &DispatchRules, topology: &Topology) {
     rules.replace(
         topology
             .queues()
-            .map(|queue| (queue.id.0, rules_of(topology, queue))),
+            .map(|queue| (queue.id, rules_of(topology, queue))),
     );
 }
 
@@ -71,9 +71,9 @@ pub(crate) fn load(rules: &DispatchRules, topology: &Topology) {
 pub(super) fn update(rules: &DispatchRules, outcome: &Outcome, topology: &Topology) {
     let changed = outcome.queues_changed.iter().map(|change| &change.after);
     for queue in outcome.queues_created.iter().chain(changed) {
-        rules.set(queue.id.0, rules_of(topology, queue));
+        rules.set(queue.id, rules_of(topology, queue));
     }
     for queue in &outcome.queues_deleted {
-        rules.set(queue.id.0, Rules::default());
+        rules.set(queue.id, Rules::default());
     }
 }

@@ -11,9 +11,9 @@
 use std::sync::atomic::Ordering;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::{GroupId, Location};
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::log::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
-use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_storage::Location;
 use leveret_topology::{Command, Outcome, Refusal, Topology, Unfinished};
 
 use super::internal_error;

@@ -3,14 +3,14 @@
 //! Each node that applies the change logs it, because the node that proposed it can fail or time
 //! out before it learns the outcome.
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_topology::{Command, NodeState, PlacementChange, Topology};
 
 /// A group that a command continues without its forgotten majority.
 pub(super) struct LostGroup {
     group: GroupId,
     /// The node whose log the group keeps.
-    heir: Option<u64>,
+    heir: Option<NodeId>,
 }
 
 impl LostGroup {
@@ -36,14 +36,14 @@ impl LostGroup {
         let (group, queues) = (self.group, topology.queues_in(self.group));
         match self.heir.and_then(|id| topology.node(id)) {
             Some(heir) => tracing::warn!(
-                group,
+                group = group.0,
                 queues,
                 peer = %heir.name,
                 "the majority of a group was on forgotten nodes; it continues from the longest \
                  remaining log. Messages that only the forgotten nodes had are lost"
             ),
             None => tracing::warn!(
-                group,
+                group = group.0,
                 queues,
                 "the nodes of a group were forgotten while they were down; its queues stay \
                  declared, and their messages are lost"

@@ -1,6 +1,7 @@
 //! Applies the committed commands and the snapshots of a cluster's metadata group.
 
 use leveret_body_store::Tenants;
+use leveret_bytes::NodeId;
 use leveret_queue::SessionId;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::Applied;
@@ -39,7 +40,7 @@ impl MetadataHost for MetadataLog {
         }
     }
 
-    fn has_removed(&self, node: u64) -> bool {
+    fn has_removed(&self, node: NodeId) -> bool {
         self.base.topology().forgotten_node(node).is_some()
     }
 

@@ -33,10 +33,10 @@ impl MetadataLog {
     /// Takes the settings of all queues from a topology that replaces the previous one.
     pub(super) fn load_retries(&self, topology: &Topology) {
         let queues = topology.queues();
-        let retries = queues.filter_map(|queue| Some((queue.id.0, retry_of(topology, queue)?)));
+        let retries = queues.filter_map(|queue| Some((queue.id, retry_of(topology, queue)?)));
         self.base.bodies.retries().replace(retries.collect());
         let resending = topology.queues().filter(|queue| resends_expired(queue));
-        let ids = resending.map(|queue| queue.id.0);
+        let ids = resending.map(|queue| queue.id);
         self.base.bodies.retries().replace_resending(ids.collect());
         topology.queues().for_each(|queue| self.note_rules(queue));
     }
@@ -45,14 +45,14 @@ impl MetadataLog {
     pub(super) fn update_retries(&self, command: &Command, outcome: &Outcome, topology: &Topology) {
         let retries = self.base.bodies.retries();
         let update = |queue: &QueueInfo| {
-            retries.set(queue.id.0, retry_of(topology, queue));
+            retries.set(queue.id, retry_of(topology, queue));
             self.note_rules(queue);
         };
         match command {
             Command::DeclareQueue(declare) => {
                 let queue = topology.queue(&declare.vhost, &declare.name);
                 if let Some(queue) = queue.filter(|queue| resends_expired(queue)) {
-                    retries.set_resending(queue.id.0, true);
+                    retries.set_resending(queue.id, true);
                 }
                 queue.into_iter().for_each(|queue| update(queue));
             }

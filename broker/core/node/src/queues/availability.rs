@@ -1,7 +1,7 @@
 //! Which replicated groups are known not to answer. The stream protocol refuses their streams'
 //! commands, where the other protocols wait.
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_topology::QueueInfo;
 use litemap::LiteMap;
 use parking_lot::Mutex;
@@ -32,6 +32,6 @@ impl Queues {
 
     /// The group that has a queue now.
     pub(crate) fn present_group(&self, queue: &QueueInfo) -> GroupId {
-        self.group_of(queue.id.0, queue.group)
+        self.group_of(queue.id, queue.group)
     }
 }

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_host::Age;
 use leveret_queue::{Seq, StoreError};
-use leveret_topology::{QueueId, QueueInfo};
+use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 
 use crate::Queues;
@@ -37,8 +37,7 @@ impl Queues {
     /// Notes that the machine of a local queue has become durable.
     pub(crate) fn add_backlog(&self, queue: &QueueInfo) {
         let group = self.group(queue.group);
-        let end =
-            group.and_then(|group| group.with_machine(|machine| machine.next_seq(queue.id.0)));
+        let end = group.and_then(|group| group.with_machine(|machine| machine.next_seq(queue.id)));
         self.backlogs.0.lock().extend(end.map(|end| Backlog {
             queue: queue.id,
             group: queue.group,
@@ -115,7 +114,7 @@ impl Queues {
             return Ok(false);
         };
         let has_alarm = self.base.alarms().disk();
-        let (copied, follow_up) = group.journal_slice(backlog.queue.0, backlog.end, has_alarm);
+        let (copied, follow_up) = group.journal_slice(backlog.queue, backlog.end, has_alarm);
         self.run_follow_up(follow_up, self.base.now_ms());
         copied
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp10_codec::without_hidden_keys;
 use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle};
-use leveret_topology::{QueueId, QueueInfo, QueueType};
+use leveret_topology::{QueueInfo, QueueType};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
 use parking_lot::{RwLock, RwLockWriteGuard};
 
@@ -96,11 +96,7 @@ impl DeadLetters {
     /// Returns the letter with its source. A deleted source has nothing to settle, and
     /// RabbitMQ does not dead-letter its messages.
     fn with_source(&self, dead: DeadLetter) -> Option<Letter> {
-        let source = self
-            .base
-            .topology()
-            .queue_by_id(QueueId(dead.queue))
-            .cloned()?;
+        let source = self.base.topology().queue_by_id(dead.queue).cloned()?;
         Some(Letter {
             source,
             dead,

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp_codec::field_table::FieldRef;
+use leveret_bytes::QueueId;
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
-use leveret_queue::{EntryBuilder, NewMessage, QueueId, Receipt};
+use leveret_queue::{EntryBuilder, NewMessage, Receipt};
 use leveret_topology::{DedupBy, DedupRule, QueueInfo};
 use sha2::{Digest, Sha256};
 
@@ -113,10 +114,10 @@ impl DuplicateChecks {
 
     /// Whether `queue` refuses a duplicate, instead of dropping it.
     pub(crate) fn may_refuse(&self, queue: QueueId) -> bool {
-        let first = self.rules.partition_point(|rule| rule.queue.0 < queue);
+        let first = self.rules.partition_point(|rule| rule.queue < queue);
         let mut rules = self.rules[first..]
             .iter()
-            .take_while(|rule| rule.queue.0 == queue);
+            .take_while(|rule| rule.queue == queue);
         rules.any(|rule| rule.by == DedupBy::Queued)
     }
 
@@ -158,9 +159,9 @@ impl DuplicateChecks {
             None => key,
         });
         for &queue in queues {
-            let first = self.rules.partition_point(|rule| rule.queue.0 < queue);
+            let first = self.rules.partition_point(|rule| rule.queue < queue);
             let rules = self.rules[first..].iter();
-            for rule in rules.take_while(|rule| rule.queue.0 == queue) {
+            for rule in rules.take_while(|rule| rule.queue == queue) {
                 let (scope, key, ttl_ms) = match rule.by {
                     DedupBy::Exchange(id) => (Scope(id), header, own_ttl_ms.or(rule.ttl_ms)),
                     DedupBy::MessageId => (Scope::MESSAGE_ID, id, rule.ttl_ms),

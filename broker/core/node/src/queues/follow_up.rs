@@ -1,7 +1,8 @@
 //! Work that a local group leaves for after its lock is released, because it locks other groups or
 //! the metadata: waking consumers, dead-lettering and deleting unused queues.
 
-use leveret_queue::{DeadLetter, QueueId, Waiter};
+use leveret_bytes::QueueId;
+use leveret_queue::{DeadLetter, Waiter};
 
 use super::local::dead_letters::DEAD_LETTERS;
 use crate::Queues;

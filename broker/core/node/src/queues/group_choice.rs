@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher, Hasher};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_config::LeaderLocator;
 use leveret_topology::{Arguments, DeclareQueue, QueueType, setting};
 use litemap::LiteMap;
@@ -74,7 +74,7 @@ impl Queues {
         let Some(cluster) = self.cluster().filter(|_| is_local) else {
             return;
         };
-        let groups: Vec<(u32, u64)> = {
+        let groups: Vec<(GroupId, u64)> = {
             let topology = self.base.topology();
             if topology.placed_groups().next().is_none()
                 || topology.queue(&declare.vhost, &declare.name).is_some()
@@ -87,7 +87,7 @@ impl Queues {
             let groups = topology.groups_of(&class, declare.durable);
             groups.map(|(id, _)| (id, topology.queues_in(id))).collect()
         };
-        let mut led: LiteMap<u64, Vec<(u64, u32)>> = LiteMap::new();
+        let mut led: LiteMap<NodeId, Vec<(u64, GroupId)>> = LiteMap::new();
         for (group, queues) in groups {
             if let Some(leader) = cluster
                 .groups
@@ -119,8 +119,8 @@ impl Queues {
         match self.cluster() {
             Some(cluster) => cluster.groups.choose_group(hash, durable, client_local),
             None => {
-                1 + (hash % u64::from(crate::base::scaling::local_groups(&self.base.config)))
-                    as GroupId
+                let groups = crate::base::scaling::local_groups(&self.base.config);
+                GroupId(1 + (hash % u64::from(groups)) as u32)
             }
         }
     }
@@ -168,11 +168,21 @@ mod tests {
             let choose = |hash| choose_for_replies(own.to_vec(), workers, hash);
             Vec::from_iter((0..100).filter_map(choose).collect::<BTreeSet<_>>())
         };
-        let own = [(900, 513), (0, 516), (5, 519)];
-        assert_eq!(chosen(&own, 0), [513]);
-        assert_eq!(chosen(&own, 2), [513, 516]);
-        assert_eq!(chosen(&own, 64), [513, 516, 519]);
-        assert_eq!(chosen(&[(1024, 513), (1023, 516), (0, 519)], 1), [516]);
+        let own = [(900, 513), (0, 516), (5, 519)].map(|(queues, group)| (queues, GroupId(group)));
+        assert_eq!(chosen(&own, 0), [GroupId(513)]);
+        assert_eq!(chosen(&own, 2), [513, 516].map(GroupId));
+        assert_eq!(chosen(&own, 64), [513, 516, 519].map(GroupId));
+        assert_eq!(
+            chosen(
+                &[
+                    (1024, GroupId(513)),
+                    (1023, GroupId(516)),
+                    (0, GroupId(519))
+                ],
+                1
+            ),
+            [GroupId(516)]
+        );
         assert!(chosen(&[], 1).is_empty());
     }
 

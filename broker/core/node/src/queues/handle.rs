@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, GetResult, Limiter, QueueId, QueueView, Settings, StoreError,
+    ConsumerSlot, ConsumerSpec, GetResult, Limiter, QueueView, Settings, StoreError,
 };
 
 use super::follow_up::FollowUp;
@@ -288,7 +289,7 @@ impl GroupHandle<'_> {
         }
     }
 
-    pub(crate) fn id(self) -> leveret_cluster::GroupId {
+    pub(crate) fn id(self) -> GroupId {
         match self {
             Self::Local(_, group) => group.id(),
             Self::Replicated(group) => group.replica().id(),

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use leveret_topology::{OwnerId, QueueId, QueueInfo, is_history_queue};
+use leveret_bytes::QueueId;
+use leveret_topology::{OwnerId, QueueInfo, is_history_queue};
 use parking_lot::Mutex;
 
 use crate::clients::pending_reply::{Answer, PendingReply};

@@ -18,9 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_body_store::BodyStore;
-use leveret_cluster::{GroupId, GroupLog};
+use leveret_bytes::{GroupId, Location, QueueId};
+use leveret_cluster::GroupLog;
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::{Effects, Location, Machine, QueueId, Seq};
+use leveret_queue::{Effects, Machine, Seq};
 use leveret_replication::slices::{TimedGuard, TimedMutex};
 use leveret_storage::AppendError;
 use leveret_trace::Tracing;
@@ -35,7 +36,7 @@ struct State {
     log: GroupLog,
     effects: Effects,
     /// The location and number of each record of delivery bounds that may not be durable.
-    unsynced_bounds: VecDeque<(leveret_storage::Location, u64)>,
+    unsynced_bounds: VecDeque<(Location, u64)>,
     /// The journal has refused such a record.
     has_lost_bounds: bool,
     dropped_settles: bounds::DroppedSettles,
@@ -114,7 +115,7 @@ impl QueueGroup {
     }
 
     /// Appends the pending settlements to the log and returns the last record's location.
-    fn log_settles(state: &mut State) -> Option<leveret_storage::Location> {
+    fn log_settles(state: &mut State) -> Option<Location> {
         let (mut last, mut has_dropped) = (None, false);
         for entry in state.effects.take_journal() {
             let entry = entry.finish(None).to_bytes();
@@ -220,7 +221,7 @@ impl QueueGroup {
     ) -> Result<(), AppendError> {
         let mut state = self.state.lock();
         let at = state.log.append(entry, true)?;
-        state.machine.relocated(messages, Location(at.to_u64()));
+        state.machine.relocated(messages, at);
         Ok(())
     }
 

@@ -42,7 +42,7 @@ pub(crate) mod x_death;
 
 use std::sync::{Arc, Weak};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::{ConsumerSlot, Waiter};
 use leveret_storage::AppendError;
 
@@ -61,7 +61,7 @@ use crate::{CommitPoint, Receipt, ReplyRoutes, Submission};
 /// Receives the local queues that lost their last consumer or expired.
 pub(crate) trait UnusedQueues: Send + Sync {
     /// Deletes the queue if it is still unused.
-    fn delete_unused(&self, id: u64);
+    fn delete_unused(&self, id: QueueId);
 }
 
 /// Handles the damage that a read of a local queue has found.
@@ -197,7 +197,7 @@ impl Queues {
     }
 
     /// Detaches a consumer whose channel has closed, and requeues its unacknowledged messages.
-    pub fn release(&self, group: u32, queue: u64, slot: ConsumerSlot, now_ms: u64) {
+    pub fn release(&self, group: GroupId, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
         if let Some(group) = self.group_handle(group) {
             group.release(queue, slot, now_ms);
         }
@@ -218,7 +218,7 @@ impl Queues {
     /// The local group with this id.
     #[inline]
     pub(crate) fn group(&self, id: GroupId) -> Option<&Arc<QueueGroup>> {
-        self.groups.get((id as usize).checked_sub(1)?)
+        self.groups.get((id.0 as usize).checked_sub(1)?)
     }
 
     /// All local queue groups.

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_cluster::peers::Link;
-use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::wire::sender::BARRIER_GROUP;
 use leveret_queue::Message;
 use leveret_replication::FromLeader;
@@ -55,7 +54,12 @@ impl Connection {
         self.packer.revoke(last);
         if let Some(link) = &self.link {
             let body = vec![Bytes::copy_from_slice(&last.to_le_bytes())];
-            push_parts(link, kind::REVOKE, (BARRIER_GROUP.into(), None), body);
+            push_parts(
+                link,
+                kind::REVOKE,
+                (GroupId(BARRIER_GROUP.into()), None),
+                body,
+            );
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use std::hash::BuildHasher;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::MIRRORED_DURABLE;
 use leveret_topology::{Command, DeclareQueue, Destination, Name, PARTITION_ORDER};
 use litemap::LiteMap;
 use rustc_hash::FxBuildHasher;
@@ -16,7 +17,7 @@ impl Queues {
     pub fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue) {
         let position = order.wrapping_add((FxBuildHasher.hash_one(super_stream) >> 48) as usize);
         let Some(cluster) = self.cluster() else {
-            let group = 1 + position as GroupId % local_groups(&self.base.config);
+            let group = GroupId(1 + position as u32 % local_groups(&self.base.config));
             (declare.placement.local, declare.placement.mirrored) = (group, group);
             return;
         };
@@ -29,7 +30,7 @@ impl Queues {
         let placed = Vec::from_iter(placed.map(|(group, _)| group));
         drop(topology);
         let base = cluster.groups.groups_of_class(true);
-        declare.placement.local = rotate(base.clone(), leader_of, position).unwrap_or(base.start);
+        declare.placement.local = rotate(base, leader_of, position).unwrap_or(MIRRORED_DURABLE);
         // While a class lacks some of its groups, the metadata gives each partition a new one
         // instead.
         declare.placement.mirrored =
@@ -60,10 +61,10 @@ pub(crate) fn bound_partition(command: &Command) -> Option<((Name, Name), (Name,
 /// The group at `position` of an endless sequence that takes one group of each leader in turn.
 fn rotate(
     groups: impl IntoIterator<Item = GroupId>,
-    leader_of: impl Fn(GroupId) -> Option<u64>,
+    leader_of: impl Fn(GroupId) -> Option<NodeId>,
     position: usize,
 ) -> Option<GroupId> {
-    let mut led: LiteMap<Option<u64>, Vec<GroupId>> = LiteMap::new();
+    let mut led: LiteMap<Option<NodeId>, Vec<GroupId>> = LiteMap::new();
     for group in groups {
         led.entry(leader_of(group)).or_default().push(group);
     }

@@ -6,13 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::{GroupId, NodeId, QueueId};
+use leveret_cluster::Notify;
 use leveret_cluster::raft::types::raft_term;
-use leveret_cluster::{GroupId, Notify};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, DeadLetter};
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{GroupSession, Refused};
-use leveret_topology::{Command, Outcome, QueueId, QueueInfo, Refusal};
+use leveret_topology::{Command, Outcome, QueueInfo, Refusal};
 
 use super::settle_slices;
 use crate::clients::outbox::Outbox;
@@ -47,7 +48,7 @@ impl<'a> GroupMember<'a> {
     }
 
     /// Adds a new queue. It may have come with a new placed group, which this node must start.
-    pub(super) fn create(self, queue: u64, settings: leveret_queue::Settings, now_ms: u64) {
+    pub(super) fn create(self, queue: QueueId, settings: leveret_queue::Settings, now_ms: u64) {
         self.replica().create(queue, settings, now_ms);
         if leveret_cluster::is_placed(self.replica().id()) && self.session().leader().is_none() {
             self.cluster.directory.changed();
@@ -55,7 +56,7 @@ impl<'a> GroupMember<'a> {
     }
 
     /// The leader's node id, unless there is none or this node is in a minority and cannot know.
-    pub(crate) fn leader(self) -> Option<u64> {
+    pub(crate) fn leader(self) -> Option<NodeId> {
         let leader = self.session().leader()?;
         (!self.is_cut_off()).then_some(leader.node)
     }
@@ -129,7 +130,7 @@ impl<'a> GroupMember<'a> {
     /// Asks the leader to attach a consumer, which is released again if nobody takes the answer.
     pub(super) fn attach(
         self,
-        queue: u64,
+        queue: QueueId,
         spec: ConsumerSpec,
         cancel_on_failover: bool,
         reply: &Arc<PendingReply>,
@@ -155,7 +156,7 @@ impl Queues {
 
     /// The present group of a queue that is or was in `known`.
     #[inline]
-    pub(crate) fn group_of(&self, queue: u64, known: GroupId) -> GroupId {
+    pub(crate) fn group_of(&self, queue: QueueId, known: GroupId) -> GroupId {
         self.cluster().map_or(known, |cluster| {
             cluster.groups.forwarding.group_of(queue, known)
         })
@@ -165,7 +166,7 @@ impl Queues {
     pub(crate) fn group_of_consumer(&self, queue: &QueueInfo, slot: ConsumerSlot) -> GroupId {
         self.cluster().map_or(queue.group, |cluster| {
             let forwarding = &cluster.groups.forwarding;
-            forwarding.group_of_consumer(slot, queue.id.0, queue.group)
+            forwarding.group_of_consumer(slot, queue.id, queue.group)
         })
     }
 
@@ -209,11 +210,11 @@ impl Queues {
         &self,
         queue: &leveret_topology::QueueInfo,
         timeout: Duration,
-        attempt: &mut dyn FnMut(u64) -> bool,
+        attempt: &mut dyn FnMut(NodeId) -> bool,
     ) {
         let (deadline, mut pause) = (leveret_host::now() + timeout, Duration::from_millis(1));
         loop {
-            let is_done = match self.replicated_group(self.group_of(queue.id.0, queue.group)) {
+            let is_done = match self.replicated_group(self.group_of(queue.id, queue.group)) {
                 Some(group) if group.is_cut_off() => return,
                 Some(group) => group.leader().is_some_and(&mut *attempt),
                 None => attempt(self.nodes().own_id()),
@@ -235,7 +236,7 @@ impl Queues {
 
     /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
     /// client has deleted it. The group defers requests for the queue meanwhile.
-    pub(crate) fn delete_unused_replicated(self: &Arc<Self>, group: GroupId, id: u64) {
+    pub(crate) fn delete_unused_replicated(self: &Arc<Self>, group: GroupId, id: QueueId) {
         let Some(GroupMember { cluster, member }) = self.replicated_group(group) else {
             return;
         };
@@ -274,12 +275,12 @@ impl Queues {
                 return;
             };
             match result {
-                Ok(_) if queues.base.topology().queue_by_id(QueueId(id)).is_some() => {
+                Ok(_) if queues.base.topology().queue_by_id(id).is_some() => {
                     return replica.retry_delete(id);
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::debug!(queue = id, %error, "a queue was not deleted");
+                    tracing::debug!(queue = id.0, %error, "a queue was not deleted");
                 }
             }
             queues.finish_delete(replica, id);
@@ -293,7 +294,7 @@ impl Queues {
 
     /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks
     /// for one.
-    fn finish_delete(&self, group: Arc<ReplicatedGroup>, id: u64) {
+    fn finish_delete(&self, group: Arc<ReplicatedGroup>, id: QueueId) {
         if !group.delete_finished(id, self.base.now_ms())
             && let Some(runtime) = self.cluster().map(|cluster| cluster.rpc.runtime())
         {

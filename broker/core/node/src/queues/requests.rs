@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
-use leveret_topology::{DeleteQueue, QueueId, QueueInfo};
+use leveret_bytes::{ClusterFeature, QueueId};
+use leveret_topology::{DeleteQueue, QueueInfo};
 
 use super::transaction::ConditionalDelete;
 use crate::Queues;
@@ -22,7 +22,7 @@ impl Queues {
     /// The numbers of ready messages and consumers of a local queue.
     pub fn counts(&self, queue: &QueueInfo) -> (u64, u32) {
         self.group(queue.group)
-            .map_or((0, 0), |group| group.counts(queue.id.0))
+            .map_or((0, 0), |group| group.counts(queue.id))
     }
 
     /// Asks for a queue's numbers of ready messages and consumers. The answer is `Counts`. `touch`
@@ -35,7 +35,7 @@ impl Queues {
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
         match self.group_handle(queue.group) {
-            Some(group) => group.counts(queue.id.0, touch, now_ms, reply),
+            Some(group) => group.counts(queue.id, touch, now_ms, reply),
             None => Some(Answer::Counts(0, 0)),
         }
     }
@@ -48,7 +48,7 @@ impl Queues {
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
         match self.group_handle(queue.group) {
-            Some(group) => group.purge(queue.id.0, now_ms, reply),
+            Some(group) => group.purge(queue.id, now_ms, reply),
             None => Some(Answer::Purged(0)),
         }
     }
@@ -68,13 +68,13 @@ impl Queues {
         let session = self.session(queue.group)?;
         let is_conditional = if_empty || if_unused;
         if !is_conditional || !ClusterFeature::OrderedCommits.is_on(&self.base) {
-            session.delete(queue.id.0, if_empty, if_unused, reply);
+            session.delete(queue.id, if_empty, if_unused, reply);
             return None;
         }
         let delete = ConditionalDelete {
             queues: Arc::clone(self),
             session: Arc::clone(session),
-            queue: queue.id.0,
+            queue: queue.id,
             if_empty,
             if_unused,
             reply: Arc::clone(reply),
@@ -118,8 +118,8 @@ impl Queues {
     }
 
     /// A queue and the command that deletes it, or `None` if it is gone.
-    pub(crate) fn delete_command(&self, id: u64) -> Option<(Arc<QueueInfo>, DeleteQueue)> {
-        let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
+    pub(crate) fn delete_command(&self, id: QueueId) -> Option<(Arc<QueueInfo>, DeleteQueue)> {
+        let queue = self.base.topology().queue_by_id(id).cloned()?;
         let command = DeleteQueue {
             vhost: queue.vhost.clone(),
             name: queue.name.clone(),

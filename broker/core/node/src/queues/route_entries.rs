@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
-use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{QueueInfo, QueueType};
 
 use crate::DuplicateChecks;
@@ -65,7 +65,7 @@ pub(crate) fn enqueue_route(
 ) -> bool {
     match route {
         [queue] => {
-            let ids = [queue.id.0];
+            let ids = [queue.id];
             let entry = sink.entry_for(queue.group, &ids);
             add_op(entry, &ids, Journals::of(queue), checks, message)
         }
@@ -96,7 +96,7 @@ pub(crate) fn enqueue_by_group(
         let mut journals = Journals::Nothing;
         ids.clear();
         for queue in route.iter().filter(|queue| queue.group == group) {
-            ids.push(queue.id.0);
+            ids.push(queue.id);
             journals = journals.max(Journals::of(queue));
         }
         ids.chunks(QUEUES_MAX).all(|ids| {
@@ -119,7 +119,7 @@ pub(crate) fn enqueue_together(
     message: &NewMessage<'_>,
 ) -> bool {
     route.chunks(QUEUES_MAX).all(|queues| {
-        let ids = Vec::from_iter(queues.iter().map(|queue| queue.id.0));
+        let ids = Vec::from_iter(queues.iter().map(|queue| queue.id));
         let journals = queues.iter().map(|queue| Journals::of(queue)).max();
         add_op(
             entry,

@@ -59,6 +59,7 @@ pub(super) fn split(
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::QueueId;
     use leveret_queue::{ConsumerSlot, Settle, UnackedRange};
 
     use super::*;
@@ -66,7 +67,7 @@ mod tests {
     #[test]
     fn only_adjacent_settles_of_one_consumer_and_kind_are_joined() {
         let one = |(key, how, first)| SettleRange {
-            queue: 1,
+            queue: QueueId(1),
             how,
             range: UnackedRange {
                 slot: ConsumerSlot::from_key(key),
@@ -92,7 +93,7 @@ mod tests {
     #[test]
     fn slices_are_full_and_cover_the_ranges_in_order() {
         let settle = |how, first, count| SettleRange {
-            queue: 1,
+            queue: QueueId(1),
             how,
             range: UnackedRange {
                 slot: ConsumerSlot::from_key(1),

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_cluster::pace::{NodeTiming, Timings};
 use leveret_topology::{QueueInfo, Topology};
 
@@ -89,7 +89,7 @@ impl Queues {
         let leader = leader.unwrap_or(groups.id());
         let class = groups.groups_of_class(durable);
         let led = class.clone().filter(|id| leader_of(*id) == Some(leader));
-        let for_calls = shared.or(led.clone().next()).unwrap_or(class.start);
+        let for_calls = shared.or(led.clone().chain(class.clone()).next())?;
         if is_apart {
             let others = led.filter(|id| *id != for_calls);
             return others.min_by_key(|id| topology.queue_count(*id));
@@ -100,6 +100,8 @@ impl Queues {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::NodeId;
+
     use super::*;
 
     #[test]
@@ -108,7 +110,7 @@ mod tests {
             let (mut timings, mut peer) = (Timings::default(), NodeTiming::default());
             (peer.round_trip, peer.is_busy) = (Duration::from_micros(round_trip_us), is_busy);
             timings.members = members;
-            timings.nodes = [(1, NodeTiming::default()), (2, peer)].into();
+            timings.nodes = [(NodeId(1), NodeTiming::default()), (NodeId(2), peer)].into();
             suits_one_leader(&timings)
         };
         assert!(suits(3, 300, false));

@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::{GroupId, Notify};
+use leveret_bytes::{GroupId, Location};
+use leveret_cluster::Notify;
 use leveret_queue::{
     COUNTED_OFFSETS_MAX, ConsumerSpec, MemberLink, REFERENCE_BYTES_MAX, Run, Seq, StreamAnswer,
     StreamQuery, StreamStats, StreamTracking,
 };
 use leveret_replication::Reply;
-use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 
 use super::handle::GroupHandle;
@@ -33,7 +33,7 @@ pub(crate) fn query(
     query: &StreamQuery,
     reply: &Arc<PendingReply>,
 ) {
-    let (id, now_ms) = (stream.id.0, queues.base.now_ms());
+    let (id, now_ms) = (stream.id, queues.base.now_ms());
     match queues.group_handle(stream.group) {
         Some(GroupHandle::Replicated(group)) => group.session().query_stream(id, query, reply),
         Some(GroupHandle::Local(_, group)) => {
@@ -53,7 +53,7 @@ pub(crate) fn query(
 
 /// The number of a stream's newest message, if this node has a replica.
 pub(crate) fn last_seq(queues: &Queues, stream: &QueueInfo) -> Option<u64> {
-    let id = stream.id.0;
+    let id = stream.id;
     match queues.group_handle(queues.group_of(id, stream.group))? {
         GroupHandle::Replicated(group) => group.replica().last_seq(id),
         GroupHandle::Local(_, group) => group.with_machine(|machine| machine.last_seq(id)),
@@ -68,7 +68,7 @@ pub(crate) fn attach_member(
     member: Arc<dyn MemberLink>,
     reply: &Arc<PendingReply>,
 ) -> Option<Answer> {
-    let (id, now_ms) = (stream.id.0, queues.base.now_ms());
+    let (id, now_ms) = (stream.id, queues.base.now_ms());
     let slot = match queues.group_handle(stream.group) {
         Some(GroupHandle::Replicated(group)) => {
             group.track_orphan(reply);
@@ -93,7 +93,7 @@ pub(crate) fn local_run(queues: &Queues, stream: &QueueInfo, seq: Seq) -> Option
     if queues.base.topology().queue_by_id(stream.id)?.is_paused() {
         return None;
     }
-    let (id, group_id) = (stream.id.0, queues.group_of(stream.id.0, stream.group));
+    let (id, group_id) = (stream.id, queues.group_of(stream.id, stream.group));
     let run = match queues.group_handle(group_id)? {
         GroupHandle::Replicated(group) => group.replica().run_after(id, seq),
         GroupHandle::Local(_, group) => group.with_machine(|machine| machine.readable_run(id, seq)),
@@ -116,7 +116,7 @@ pub(crate) fn skip_replayed(queues: &Queues, reader: &Subscription, seqs: Range<
         Some(GroupHandle::Replicated(group)) => group.session().skip_replayed(reader.slot, seqs),
         Some(GroupHandle::Local(_, group)) => {
             let ((), follow_up) = group.with(|machine, store, effects| {
-                machine.skip_replayed(reader.queue.id.0, reader.slot, seqs, now_ms, store, effects);
+                machine.skip_replayed(reader.queue.id, reader.slot, seqs, now_ms, store, effects);
             });
             queues.run_follow_up(follow_up, now_ms);
         }
@@ -130,7 +130,7 @@ pub(crate) fn end_deactivation(queues: &Queues, member: &Subscription, now_ms: u
         Some(GroupHandle::Replicated(group)) => group.session().end_deactivation(member.slot),
         Some(GroupHandle::Local(_, group)) => {
             let ((), follow_up) = group.with(|machine, store, effects| {
-                machine.end_deactivation(member.queue.id.0, member.slot, now_ms, store, effects);
+                machine.end_deactivation(member.queue.id, member.slot, now_ms, store, effects);
             });
             queues.run_follow_up(follow_up, now_ms);
         }
@@ -161,7 +161,7 @@ impl DurableAnswer {
             reply: Arc::clone(reply),
         });
         base.store().journal().request_sync();
-        base.wait_durable(Location::from_u64(end.to_u64() - 1), waiting.clone());
+        base.wait_durable(Location(end.0 - 1), waiting.clone());
         waiting.notify();
     }
 }

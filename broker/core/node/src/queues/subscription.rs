@@ -34,7 +34,7 @@ pub(crate) fn attach(
     reply: &Arc<PendingReply>,
 ) -> Option<Answer> {
     match queues.group_handle(queue.group) {
-        Some(group) => group.attach(queue.id.0, spec, cancel_on_failover, now_ms, reply),
+        Some(group) => group.attach(queue.id, spec, cancel_on_failover, now_ms, reply),
         None => Some(Answer::Attached(None)),
     }
 }
@@ -42,14 +42,14 @@ pub(crate) fn attach(
 /// Starts deliveries, once the protocol is ready to receive them.
 pub(crate) fn start(queues: &Queues, consumer: &Subscription, now_ms: u64) {
     if let Some(group) = queues.group_handle(consumer.queue.group) {
-        group.deliver(consumer.queue.id.0, now_ms);
+        group.deliver(consumer.queue.id, now_ms);
     }
 }
 
 /// Stops deliveries because the channel is closing. [`release`] follows.
 pub(crate) fn stop_deliveries(queues: &Queues, consumer: &Subscription, now_ms: u64) {
     if let Some(group) = queues.group_handle(consumer.queue.group) {
-        group.stop_deliveries(consumer.queue.id.0, consumer.slot, now_ms);
+        group.stop_deliveries(consumer.queue.id, consumer.slot, now_ms);
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn cancel(
     reply: &Arc<PendingReply>,
 ) -> Option<Answer> {
     match queues.group_handle(consumer.queue.group) {
-        Some(group) => group.cancel(consumer.queue.id.0, consumer.slot, now_ms, reply),
+        Some(group) => group.cancel(consumer.queue.id, consumer.slot, now_ms, reply),
         None => Some(Answer::Ended),
     }
 }
@@ -70,11 +70,11 @@ pub(crate) fn cancel(
 /// received those from delivery number `unsent` on.
 pub(crate) fn release(queues: &Queues, consumer: &Subscription, unsent: u64, now_ms: u64) {
     if let Some(group) = queues.group_handle(consumer.queue.group) {
-        group.mark_unsent(consumer.queue.id.0, consumer.slot, unsent);
+        group.mark_unsent(consumer.queue.id, consumer.slot, unsent);
     }
     queues.release(
         consumer.queue.group,
-        consumer.queue.id.0,
+        consumer.queue.id,
         consumer.slot,
         now_ms,
     );
@@ -83,14 +83,14 @@ pub(crate) fn release(queues: &Queues, consumer: &Subscription, unsent: u64, now
 /// Subjects the consumer to a prefetch window that it shares with others.
 pub(crate) fn set_limiter(queues: &Queues, consumer: &Subscription, limiter: &Arc<Limiter>) {
     if let Some(group) = queues.group_handle(consumer.queue.group) {
-        group.set_limiter(consumer.queue.id.0, consumer.slot, limiter);
+        group.set_limiter(consumer.queue.id, consumer.slot, limiter);
     }
 }
 
 /// Asks how many messages the consumer could get. Any answer but `Counts` means none.
 pub(crate) fn backlog(queues: &Queues, consumer: &Subscription, reply: &Arc<PendingReply>) {
     match queues.group_handle(consumer.queue.group) {
-        Some(group) => group.backlog(consumer.queue.id.0, consumer.slot, reply),
+        Some(group) => group.backlog(consumer.queue.id, consumer.slot, reply),
         None => reply.set(Answer::Ended),
     }
 }
@@ -116,7 +116,7 @@ pub(crate) fn get(
         return Some(Answer::Ended);
     }
     match queues.group_handle(queue.group) {
-        Some(group) => group.get(queue.id.0, holder, now_ms, reply),
+        Some(group) => group.get(queue.id, holder, now_ms, reply),
         None => Some(Answer::Got(None)),
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use parking_lot::{Mutex, RwLock};
 
 use crate::Queues;

@@ -4,13 +4,14 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, NodeId, QueueId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{Payload, raft_term};
+use leveret_cluster::raft::types::{LastingTerm, Payload, raft_term};
 use leveret_cluster::ticks::next_tick;
-use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
-use leveret_queue::{DeadLetter, QueueId, SessionId};
+use leveret_queue::{DeadLetter, SessionId};
 use leveret_replication::leader::Flow;
 use leveret_replication::packed::Packing;
 use leveret_replication::proposals::Carrier;
@@ -103,7 +104,7 @@ impl ClusterTransport {
         let mut head = encode_epoch(from);
         head.extend_from_slice(&to.boot.to_le_bytes());
         let packing = Packing {
-            queue: sequence.unwrap_or(0),
+            queue: QueueId(sequence.unwrap_or(0)),
             is_stream,
             has_replica: true,
         };
@@ -143,7 +144,7 @@ impl Transport for ClusterTransport {
         self.send_to_leader(to, group, from, msg, true);
     }
 
-    fn lease_period(&self, node: u64) -> Option<LeasePeriod> {
+    fn lease_period(&self, node: NodeId) -> Option<LeasePeriod> {
         Some(self.ends()?.leases.delivery_period(node))
     }
 
@@ -193,7 +194,7 @@ impl Carrier for ClusterTransport {
 }
 
 impl GroupHost for ClusterTransport {
-    fn propose(&self, group: GroupId, term: u64, payload: Bytes) {
+    fn propose(&self, group: GroupId, term: LastingTerm, payload: Bytes) {
         let Some(ends) = self.ends() else { return };
         let Some(hosted) = ends.groups.hosted(group) else {
             return;
@@ -222,7 +223,7 @@ impl GroupHost for ClusterTransport {
             // Raft has more proposals in flight than a leader ever submits. This era cannot
             // continue.
             tracing::error!(
-                group,
+                group = group.0,
                 "Raft refused a proposal; resetting the leader state, after which nodes resend \
                  their unconfirmed publishes. Report a bug if this repeats"
             );
@@ -250,10 +251,10 @@ impl GroupHost for ClusterTransport {
         is_stream: bool,
         reply: FromLeader,
     ) {
-        self.send_to_session(to, (group, Some(queue)), from, reply, is_stream);
+        self.send_to_session(to, (group, Some(queue.0)), from, reply, is_stream);
     }
 
-    fn is_link_clear(&self, node: u64) -> bool {
+    fn is_link_clear(&self, node: NodeId) -> bool {
         let Some(ends) = self.ends() else {
             return false;
         };
@@ -262,7 +263,7 @@ impl GroupHost for ClusterTransport {
                 && (ends.rpc.link(node)).is_some_and(|link| !link.sender().has_backlog())
     }
 
-    fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8) {
+    fn pause_publishers(&self, node: NodeId, group: GroupId, queue: QueueId, pause_ms: u8) {
         let Some(ends) = self.ends() else { return };
         if node == ends.groups.id() {
             if let Some(session) = ends.groups.session(group) {
@@ -338,12 +339,12 @@ impl GroupHost for ClusterTransport {
     }
 
     fn has_queue(&self, queue: QueueId) -> bool {
-        let id = leveret_topology::QueueId(queue);
+        let id = queue;
         self.ends()
             .is_some_and(|ends| ends.base.topology().queue_by_id(id).is_some())
     }
 
-    fn may_hold_lease(&self, node: u64) -> bool {
+    fn may_hold_lease(&self, node: NodeId) -> bool {
         self.ends()
             .is_some_and(|ends| ends.leases.may_hold_lease(node))
     }
@@ -358,13 +359,13 @@ impl GroupHost for ClusterTransport {
         self.ends()?.clocks.ahead_ms(of)
     }
 
-    fn round_trip(&self, node: u64) -> std::time::Duration {
+    fn round_trip(&self, node: NodeId) -> std::time::Duration {
         let ends = self.ends().filter(|ends| node != ends.groups.id());
         let timing = ends.and_then(|ends| ends.rpc.peers().timings().nodes.remove(&node));
         timing.unwrap_or_default().round_trip
     }
 
-    fn node_name(&self, node: u64) -> String {
+    fn node_name(&self, node: NodeId) -> String {
         let ends = self.ends();
         ends.map_or_else(|| format!("node {node}"), |ends| ends.rpc.peer_name(node))
     }

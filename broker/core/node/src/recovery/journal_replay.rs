@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use leveret_body_store::index;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_cluster::version::NEWEST;
-use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
+use leveret_cluster::{METADATA_GROUP, Replica};
 use leveret_queue::entry::Overflowed;
 use leveret_queue::{Machine, Settings, checkpoint};
 use leveret_replication::verify::verify_checkpoint;
@@ -47,7 +48,7 @@ impl Recovery {
     }
 
     fn machine(&mut self, group: GroupId) -> Result<&mut Machine, ReplayError> {
-        if group == METADATA_GROUP || group > GROUPS_MAX {
+        if group == METADATA_GROUP || group > GroupId(GROUPS_MAX) {
             return Err(format!("group {group} cannot hold queues").into());
         }
         Ok(self
@@ -56,23 +57,28 @@ impl Recovery {
             .or_insert_with(|| Machine::new(group)))
     }
 
-    fn create(&mut self, group: GroupId, id: u64, settings: Settings) -> Result<(), ReplayError> {
+    fn create(
+        &mut self,
+        group: GroupId,
+        id: QueueId,
+        settings: Settings,
+    ) -> Result<(), ReplayError> {
         self.machine(group)?.create(id, settings, 0);
         Ok(())
     }
 
     fn follow(&mut self, outcome: &Outcome) -> Result<(), ReplayError> {
         for queue in &outcome.queues_created {
-            self.create(queue.group, queue.id.0, settings(queue, NEWEST))?;
+            self.create(queue.group, queue.id, settings(queue, NEWEST))?;
         }
         for change in &outcome.queues_changed {
             let new = settings(&change.after, NEWEST);
             self.machine(change.after.group)?
-                .update(change.after.id.0, new, 0);
+                .update(change.after.id, new, 0);
         }
         for queue in &outcome.queues_deleted {
             self.machine(queue.group)?
-                .remove(queue.id.0, &leveret_queue::NoStore);
+                .remove(queue.id, &leveret_queue::NoStore);
         }
         Ok(())
     }
@@ -86,7 +92,7 @@ impl Replica for Recovery {
                 .metadata
                 .topology
                 .queues()
-                .map(|q| (q.group, q.id.0, settings(q, NEWEST)))
+                .map(|q| (q.group, q.id, settings(q, NEWEST)))
                 .collect();
             for (group, id, settings) in queues {
                 self.missing.insert(group);

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_cluster::raft::network::LeaseOffers;
 use leveret_host::Age;
 use parking_lot::Mutex;
@@ -27,7 +28,7 @@ pub(crate) struct Beats {
     rpc: Arc<PeerRpc>,
     clocks: Arc<PeerClocks>,
     /// The offers for the next request to each peer.
-    offers: Mutex<BTreeMap<u64, LeaseOffers>>,
+    offers: Mutex<BTreeMap<NodeId, LeaseOffers>>,
 }
 
 impl Beats {
@@ -52,7 +53,7 @@ impl Beats {
     }
 
     /// Sends a beat to `node`. `on_lease` gets the response to the lease poll.
-    pub(crate) fn send(self: &Arc<Self>, node: u64, on_lease: OnResponse) {
+    pub(crate) fn send(self: &Arc<Self>, node: NodeId, on_lease: OnResponse) {
         let offers = self.offers.lock().remove(&node);
         let offered = offers.as_ref().map_or(&[][..], LeaseOffers::body).to_vec();
         let (this, asked_ms, sent) = (Arc::clone(self), self.base.now_ms(), leveret_host::now());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location};
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::raft::group::GroupError;
 
@@ -75,7 +75,7 @@ impl Checkpoints {
         for hosted in self.groups.all_groups() {
             hosted.group.live(&mut before);
         }
-        let mut needed = leveret_storage::Location::NONE;
+        let mut needed = Location::NONE;
         let rafts = self.groups.all_groups().filter_map(|m| m.raft.get());
         let rafts: Vec<_> = std::iter::once(Arc::clone(metadata)).chain(rafts).collect();
         let covered = stream::iter(&rafts).map(|raft| async move {

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leveret_bytes::{GroupId, NodeId};
 use leveret_cluster::raft::types::{Payload, node_of};
-use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
 use leveret_replication::session::Leader;
 use leveret_topology::NodeState;
@@ -70,7 +71,7 @@ pub struct GroupCheck {
     /// The group's id.
     pub group: GroupId,
     /// The result for each member, by node id.
-    pub members: BTreeMap<u64, ReplicaCheck>,
+    pub members: BTreeMap<NodeId, ReplicaCheck>,
 }
 
 /// The outcome of comparing a group's replicas.
@@ -87,10 +88,10 @@ pub enum Verdict {
 impl GroupCheck {
     fn of(
         group: GroupId,
-        members: &BTreeSet<u64>,
-        answers: &BTreeMap<u64, CheckResponse>,
+        members: &BTreeSet<NodeId>,
+        answers: &BTreeMap<NodeId, CheckResponse>,
     ) -> GroupCheck {
-        let seen = |node: &u64| match answers.get(node).map(|answer| answer.get(&group)) {
+        let seen = |node: &NodeId| match answers.get(node).map(|answer| answer.get(&group)) {
             Some(Some(seen)) => ReplicaCheck::Seen(seen.clone()),
             Some(None) => ReplicaCheck::Behind,
             None => ReplicaCheck::Silent,
@@ -183,7 +184,12 @@ impl MirrorCheck {
                 .propose_check(id, self.base.now_ms());
         }
         let (raft, payload) = (self.groups.metadata_raft()?, Payload::new(id.encode())?);
-        raft.propose(leader.term, payload, |_| {}).ok()?;
+        raft.propose(
+            leveret_cluster::raft::types::raft_term(leader.term),
+            payload,
+            |_| {},
+        )
+        .ok()?;
         Some(leader)
     }
 
@@ -235,7 +241,7 @@ impl MirrorCheck {
     }
 
     /// The nodes in a group's membership, as this node knows it.
-    fn members_of(&self, group: GroupId) -> BTreeSet<u64> {
+    fn members_of(&self, group: GroupId) -> BTreeSet<NodeId> {
         let raft = match self.groups.hosted(group) {
             Some(hosted) => hosted.raft.get(),
             None => self.groups.metadata_raft().cloned(),
@@ -291,7 +297,7 @@ impl MirrorCheck {
         &self,
         groups: &[GroupId],
         within: Duration,
-    ) -> BTreeMap<u64, CheckResponse> {
+    ) -> BTreeMap<NodeId, CheckResponse> {
         let number = self.checks.last.fetch_add(1, Ordering::AcqRel) + 1;
         let request = CheckMirrors {
             id: CheckId::of(self.groups.session_id(), number),
@@ -310,44 +316,66 @@ impl MirrorCheck {
 mod tests {
     use super::*;
 
-    fn check(members: &[(u64, Option<(u64, &str)>)]) -> Verdict {
+    fn check(members: &[(NodeId, Option<(u64, &str)>)]) -> Verdict {
         let nodes = members.iter().map(|(node, _)| *node).collect();
         let answers = members.iter().map(|(node, seen)| {
             let seen = seen.map(|(index, digest)| ReplicaDigest {
                 index,
                 digest: digest.to_owned(),
-                took_us: node * 7,
+                took_us: node.0 * 7,
             });
-            (*node, seen.map(|seen| (256, seen)).into_iter().collect())
+            (
+                *node,
+                seen.map(|seen| (GroupId(256), seen)).into_iter().collect(),
+            )
         });
-        let mut answers: BTreeMap<u64, CheckResponse> = answers.collect();
+        let mut answers: BTreeMap<NodeId, CheckResponse> = answers.collect();
         // A response from a non-member is ignored.
-        answers.insert(99, CheckResponse::new());
-        GroupCheck::of(256, &nodes, &answers).verdict()
+        answers.insert(NodeId(99), CheckResponse::new());
+        GroupCheck::of(GroupId(256), &nodes, &answers).verdict()
     }
 
     #[test]
     fn verdict_is_equal_only_if_all_digests_match_at_one_index() {
         let (a, b) = (Some((7, "a")), Some((7, "b")));
-        assert_eq!(check(&[(1, a), (2, a), (3, a)]), Verdict::Equal);
-        assert_eq!(check(&[(1, a), (2, a), (3, b)]), Verdict::Different);
-        assert_eq!(check(&[(1, a), (2, b), (3, None)]), Verdict::Different);
-        assert_eq!(check(&[(1, a), (2, a), (3, None)]), Verdict::Unknown);
+        assert_eq!(
+            check(&[(NodeId(1), a), (NodeId(2), a), (NodeId(3), a)]),
+            Verdict::Equal
+        );
+        assert_eq!(
+            check(&[(NodeId(1), a), (NodeId(2), a), (NodeId(3), b)]),
+            Verdict::Different
+        );
+        assert_eq!(
+            check(&[(NodeId(1), a), (NodeId(2), b), (NodeId(3), None)]),
+            Verdict::Different
+        );
+        assert_eq!(
+            check(&[(NodeId(1), a), (NodeId(2), a), (NodeId(3), None)]),
+            Verdict::Unknown
+        );
         assert_eq!(check(&[]), Verdict::Unknown);
         // Two leaders proposed the check, and one replica saw only the second entry.
         let later = Some((9, "c"));
-        assert_eq!(check(&[(1, a), (2, a), (3, later)]), Verdict::Unknown);
-        let differs = [(1, later), (2, a), (3, Some((9, "d")))];
+        assert_eq!(
+            check(&[(NodeId(1), a), (NodeId(2), a), (NodeId(3), later)]),
+            Verdict::Unknown
+        );
+        let differs = [
+            (NodeId(1), later),
+            (NodeId(2), a),
+            (NodeId(3), Some((9, "d"))),
+        ];
         assert_eq!(check(&differs), Verdict::Different);
     }
 
     #[test]
     fn unresponsive_node_is_distinguished_from_lagging_replica() {
-        let members = BTreeSet::from([1, 2]);
-        let answers = BTreeMap::from([(1, CheckResponse::new())]);
-        let check = GroupCheck::of(256, &members, &answers);
-        assert_eq!(check.members[&1], ReplicaCheck::Behind);
-        assert_eq!(check.members[&2], ReplicaCheck::Silent);
+        let members = BTreeSet::from([1, 2].map(NodeId));
+        let answers = BTreeMap::from([(NodeId(1), CheckResponse::new())]);
+        let check = GroupCheck::of(GroupId(256), &members, &answers);
+        assert_eq!(check.members[&NodeId(1)], ReplicaCheck::Behind);
+        assert_eq!(check.members[&NodeId(2)], ReplicaCheck::Silent);
         assert_eq!(check.verdict(), Verdict::Unknown);
     }
 }

@@ -7,6 +7,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::LogStore;
 
 use crate::Base;
@@ -128,7 +129,7 @@ impl AlarmPeers for Mode {
         }
     }
 
-    fn peer_name(&self, id: u64) -> Option<String> {
+    fn peer_name(&self, id: NodeId) -> Option<String> {
         Some(self.member()?.rpc.peer_name(id))
     }
 }

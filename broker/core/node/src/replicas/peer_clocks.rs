@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_cluster::ids::Boot;
-use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::SessionId;
 use litemap::LiteMap;
 use parking_lot::Mutex;
@@ -104,7 +104,7 @@ impl Clocks {
     /// clock, `wall_ms`, is ahead if that should be logged.
     fn record(
         &self,
-        node: u64,
+        node: NodeId,
         response: Response,
         (asked_ms, now_ms): (u64, u64),
         wall_ms: u64,
@@ -146,7 +146,7 @@ impl Clocks {
     }
 
     /// The queue times of those of `nodes` that have answered recently.
-    fn times(&self, nodes: &BTreeSet<u64>, now_ms: u64) -> Vec<PeerTime> {
+    fn times(&self, nodes: &BTreeSet<NodeId>, now_ms: u64) -> Vec<PeerTime> {
         let known = self.0.lock();
         let peers = nodes.iter().filter_map(|node| known.get(node));
         let recent = peers.filter(|peer| now_ms.saturating_sub(peer.asked_ms) <= TIME_VALID_MS);
@@ -221,7 +221,7 @@ impl PeerClocks {
     }
 
     /// Asks a peer for its clock and records the offset.
-    pub(crate) fn request_clock(self: &Arc<Self>, node: u64) {
+    pub(crate) fn request_clock(self: &Arc<Self>, node: NodeId) {
         let (this, asked_ms) = (Arc::clone(self), self.base.now_ms());
         let on_response = move |answer: Option<Bytes>| {
             this.record_response(node, asked_ms, &answer.unwrap_or_default());
@@ -231,7 +231,7 @@ impl PeerClocks {
     }
 
     /// Records the clock of a peer that was asked at `asked_ms`.
-    pub(crate) fn record_response(&self, node: u64, asked_ms: u64, answer: &[u8]) {
+    pub(crate) fn record_response(&self, node: NodeId, asked_ms: u64, answer: &[u8]) {
         let Some(response) = Response::decode(answer) else {
             return;
         };
@@ -253,7 +253,10 @@ mod tests {
     use super::*;
 
     fn process(boot: u64) -> SessionId {
-        SessionId { node: 2, boot }
+        SessionId {
+            node: NodeId(2),
+            boot,
+        }
     }
 
     /// Records the response of a peer whose three clocks agree.
@@ -267,7 +270,7 @@ mod tests {
         let words = [clock_ms, boot, clock_ms, clock_ms, 0, 0];
         let response = Response::decode(&words.map(u64::to_le_bytes).concat()).unwrap();
         assert_eq!(Response::decode(&response.encode()), Some(response));
-        clocks.record(2, response, (asked_ms, now_ms), now_ms)
+        clocks.record(NodeId(2), response, (asked_ms, now_ms), now_ms)
     }
 
     #[test]

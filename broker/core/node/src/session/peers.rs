@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::pace::Timings;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;
@@ -45,7 +46,7 @@ impl Peers {
             .map(|cluster| cluster.groups.session_id())
         {
             Some(process) => OwnerId::of_node(process.node, process.boot, number),
-            None => OwnerId::of_node(0, self.base.now_ms(), number),
+            None => OwnerId::of_node(NodeId(0), self.base.now_ms(), number),
         }
     }
 
@@ -139,7 +140,7 @@ impl Peers {
     }
 
     /// The peer that hosts a token's consumer, or `None` if the token is local or names no node.
-    pub(crate) fn reply_home(&self, token: &str) -> Option<u64> {
+    pub(crate) fn reply_home(&self, token: &str) -> Option<NodeId> {
         let cluster = self.mode.member()?;
         home_of(token).filter(|home| *home != cluster.rpc.id())
     }
@@ -147,7 +148,7 @@ impl Peers {
     /// Asks the peer `home` whether a reply consumer exists.
     pub(crate) fn find_reply_for(
         &self,
-        home: u64,
+        home: NodeId,
         token: &str,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
@@ -167,7 +168,7 @@ impl Peers {
     /// Sends a reply to its consumer on the peer `home`, which answers with the outcome.
     pub(crate) fn deliver_reply_for(
         &self,
-        home: u64,
+        home: NodeId,
         token: &str,
         message: &Message,
         reply: &Arc<PendingReply>,
@@ -190,7 +191,7 @@ impl Peers {
     }
 
     /// Sends a reply to its consumer on the peer `home` without asking for the outcome.
-    pub fn send_reply(&self, home: u64, token: &str, message: &Message) {
+    pub fn send_reply(&self, home: NodeId, token: &str, message: &Message) {
         if let Some(cluster) = self.mode.member() {
             cluster.rpc.send_reply(home, token, message);
         }

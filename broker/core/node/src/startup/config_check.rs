@@ -1,6 +1,6 @@
 //! The checks of a configuration that a node makes while it starts, without starting one.
 
-use leveret_bytes::decode_text;
+use leveret_bytes::{GroupId, decode_text};
 use leveret_cluster::name::NodeName;
 use leveret_topology::Compatibility;
 use std::path::Path;
@@ -100,9 +100,9 @@ impl DefinitionsTrial {
         let mut apply = |command: &Command| {
             index += 1;
             let delayed = match command {
-                Command::DeclareExchange(it) => {
-                    it.with_delay_group(|| 1).map(Command::DeclareExchange)
-                }
+                Command::DeclareExchange(it) => it
+                    .with_delay_group(|| GroupId(1))
+                    .map(Command::DeclareExchange),
                 _ => None,
             };
             delayed

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_body_store::{BodyStore, Tenants};
+use leveret_bytes::GroupId;
 use leveret_cluster::version::{NEWEST, OLDEST_SERVED};
 use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
 use leveret_config::Config;
@@ -87,12 +88,12 @@ pub(super) fn open(
         for change in outcome.queues_changed {
             let queue = &change.after;
             if let Some(machine) = machines.get_mut(&queue.group) {
-                machine.update(queue.id.0, settings(queue, NEWEST), 0);
+                machine.update(queue.id, settings(queue, NEWEST), 0);
             }
         }
         for queue in outcome.queues_deleted {
             if let Some(machine) = machines.get_mut(&queue.group) {
-                machine.remove(queue.id.0, &leveret_queue::NoStore);
+                machine.remove(queue.id, &leveret_queue::NoStore);
             }
         }
     }
@@ -100,7 +101,7 @@ pub(super) fn open(
         // The replay has not known the data version.
         for queue in topology.queues() {
             if let Some(machine) = machines.get_mut(&queue.group) {
-                machine.update(queue.id.0, settings(queue, store.data_version()), 0);
+                machine.update(queue.id, settings(queue, store.data_version()), 0);
             }
         }
     }
@@ -132,15 +133,15 @@ pub(super) fn open(
         store.pager().checksum_in_callers();
     }
     // Stored queues stay in their groups, however many those are.
-    let highest = machines.keys().next_back().copied().unwrap_or(0);
-    let count = scaling::local_groups(&config).max(highest);
+    let highest = machines.keys().next_back().copied().unwrap_or(GroupId(0));
+    let count = scaling::local_groups(&config).max(highest.0);
     let now_ms = clock.now_ms();
     let mut messages = 0;
     let tracing = Arc::new(leveret_trace::Tracing::default());
     let mut groups = Vec::with_capacity(count as usize);
     // A repair may have given up the record that raised a delivery bound.
     let doubts_bounds = !clustered && has_losses(disk, &config.node.data_dir);
-    for id in 1..=count {
+    for id in (1..=count).map(GroupId) {
         let mut machine = machines.remove(&id).unwrap_or_else(|| Machine::new(id));
         let mut log = store.group_log(id, &recovered);
         // Messages that expired while the node was down leave work in `effects`. It runs once

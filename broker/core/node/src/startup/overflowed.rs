@@ -1,8 +1,8 @@
 //! Recovers the dead letters that releases up to 0.2.0 wrote into [`Overflowed`] entries.
 
+use leveret_bytes::QueueId;
 use leveret_queue::NewMessage;
 use leveret_queue::entry::Overflowed;
-use leveret_topology::QueueId;
 
 use super::{OpenError, StartError};
 use crate::queues::route_entries::SeparateEntries;
@@ -16,7 +16,7 @@ pub(super) fn enqueue_again(node: &Node, letters: Vec<Overflowed>) -> Result<(),
     }
     let now_ms = node.now_ms();
     for letter in &letters {
-        let target = |id: &u64| node.topology().queue_by_id(QueueId(*id)).cloned();
+        let target = |id: &QueueId| node.topology().queue_by_id(*id).cloned();
         let route: Vec<_> = letter.queues.iter().filter_map(target).collect();
         let mut entries = SeparateEntries::default();
         letter.message.with_new(|message| {

@@ -23,7 +23,7 @@ impl TracePoll {
         if self.asked.seconds > 0 {
             let id = self.asked.queue.as_deref().and_then(|name| {
                 let topology = node.topology();
-                topology.queue(&self.asked.vhost, name).map(|q| q.id.0)
+                topology.queue(&self.asked.vhost, name).map(|q| q.id)
             });
             node.tracing().watch(&self.asked, id, node.now_ms());
         }

@@ -7,8 +7,10 @@
 //! again. The accounts therefore show such a message as waiting. The machine knows the reason only
 //! of its last run of departures, so uncommitted ones before that run can count twice.
 
+use leveret_bytes::QueueId;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_queue::account::{Account, Reason, Tally};
-use leveret_queue::{Machine, QueueId, QueueRef, Replica, Totals};
+use leveret_queue::{Machine, QueueRef, Replica, Totals};
 use rustc_hash::FxHashMap;
 
 use super::ReplicatedGroup;
@@ -52,13 +54,13 @@ pub(super) struct PastAccounts {
     pub(super) deleted: Tally,
     totals: Totals,
     /// The term in which this node last led, and the work that entries of that term may commit.
-    term: u64,
+    term: LastingTerm,
     uncommitted: Vec<Uncommitted>,
 }
 
 impl PastAccounts {
     /// Keeps the counts of a machine that is about to be dropped.
-    pub(super) fn absorb(&mut self, machine: &Machine, term: u64, replica: &Replica) {
+    pub(super) fn absorb(&mut self, machine: &Machine, term: LastingTerm, replica: &Replica) {
         (self.term, self.uncommitted) = (term, Vec::new());
         self.totals.add(machine.totals());
         self.deleted.absorb(machine.deleted_account());
@@ -74,7 +76,7 @@ impl PastAccounts {
     }
 
     /// Counts the effect of an entry that this node proposed, and has applied as a follower.
-    pub(super) fn applied_as_follower(&mut self, term: u64, replica: &Replica) {
+    pub(super) fn applied_as_follower(&mut self, term: LastingTerm, replica: &Replica) {
         if term != self.term {
             self.uncommitted = Vec::new();
         }

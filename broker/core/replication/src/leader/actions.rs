@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use leveret_queue::{DeadLetter, QueueId};
+use leveret_bytes::{NodeId, QueueId};
+use leveret_cluster::raft::types::LastingTerm;
+use leveret_queue::DeadLetter;
 use parking_lot::Mutex;
 
 use super::deliveries::DeliveryRun;
@@ -21,11 +23,11 @@ const ACTIONS_MAX: u32 = 256;
 pub(super) enum Action {
     Send(LeaderEpoch, SessionId, FromLeader),
     Deliver(DeliveryRun),
-    Propose(u64, Bytes),
+    Propose(LastingTerm, Bytes),
     DeadLetter(DeadLetter),
     DeleteQueue(QueueId),
     /// The node, the queue, and the pause in milliseconds.
-    PausePublishers(u64, QueueId, u8),
+    PausePublishers(NodeId, QueueId, u8),
 }
 
 impl Action {

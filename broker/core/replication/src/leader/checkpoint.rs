@@ -3,8 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_cluster::raft::state_machine::PendingCheckpoint;
-use leveret_queue::{QueueId, Replica};
+use leveret_queue::Replica;
 
 use super::ReplicatedGroup;
 use super::refusals::Refusals;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_queue::{ConsumerSlot, Effects, Machine, QueueId};
+use leveret_bytes::QueueId;
+use leveret_queue::{ConsumerSlot, Effects, Machine};
 
 use super::ReplicatedGroup;
 use super::link::session_limiter;

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use leveret_body_store::damage::Unreadable;
-use leveret_queue::{Effects, Location, Machine, QueueId, Replica, Seq};
+use leveret_bytes::QueueId;
+use leveret_queue::{Effects, Machine, Replica, Seq};
 use leveret_storage::{AppendError, RecordKind};
 
 use super::ReplicatedGroup;
@@ -61,7 +62,7 @@ impl ReplicatedGroup {
         let at = journal.append(RecordKind::Relocated, 0, self.id, 0, 0, entry, false)?;
         // A checkpoint may refer to the copies at once.
         journal.wait_durable(journal.end())?;
-        let at = Location(at.to_u64());
+
         let mut state = self.state.lock();
         for (queue, seq) in messages {
             state.replica.relocated(*queue, *seq, at, at);

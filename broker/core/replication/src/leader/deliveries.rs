@@ -1,7 +1,8 @@
 //! Collects the deliveries to a session while the group's lock is held, and sends them in few
 //! messages.
 
-use leveret_queue::{Delivery, QueueId};
+use leveret_bytes::QueueId;
+use leveret_queue::Delivery;
 use smallvec::SmallVec;
 
 use super::link::ConsumerLink;

@@ -7,8 +7,10 @@
 use std::cell::LazyCell;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_host::Age;
-use leveret_queue::{ConsumerSlot, QueueId};
+use leveret_queue::ConsumerSlot;
 use rustc_hash::FxHashMap;
 
 use super::state::{AfterCommit, LeaderState, PeerSession};
@@ -28,7 +30,7 @@ fn consumer_names(
         for (key, consumer) in &peer.consumers {
             names.insert(
                 (consumer.queue, consumer.slot),
-                session.node.reverse_bits() ^ key,
+                session.node.0.reverse_bits() ^ key,
             );
         }
     }
@@ -52,7 +54,7 @@ impl LeaderState {
 
 impl ReplicatedGroup {
     /// Makes a frozen leader of `term` start a new era, because no other node has taken over.
-    pub fn cancel_handover(&self, term: u64) {
+    pub fn cancel_handover(&self, term: LastingTerm) {
         let is_frozen = |leading: &LeaderState| leading.is_frozen && leading.epoch.term == term;
         if self.state.lock().leading.as_deref().is_some_and(is_frozen) {
             self.step_down();

@@ -1,8 +1,9 @@
 //! The interface through which a group reaches its node and its sessions.
 
 use bytes::Bytes;
-use leveret_cluster::GroupId;
-use leveret_queue::{DeadLetter, QueueId};
+use leveret_bytes::{GroupId, NodeId, QueueId};
+use leveret_cluster::raft::types::LastingTerm;
+use leveret_queue::DeadLetter;
 
 use super::Flow;
 #[cfg(doc)]
@@ -14,7 +15,7 @@ use crate::session::Leader;
 pub trait GroupHost: Send + Sync {
     /// Proposes an entry to Raft, preserving call order. Either this node applies the entry, or it
     /// stops leading.
-    fn propose(&self, group: GroupId, term: u64, payload: Bytes);
+    fn propose(&self, group: GroupId, term: LastingTerm, payload: Bytes);
     /// Sends a message to a session, preserving call order.
     fn send_reply(&self, to: SessionId, group: GroupId, from: Leader, reply: FromLeader);
     /// Like `send_reply`, for deliveries from `queue`. They may change places with those of other
@@ -31,7 +32,7 @@ pub trait GroupHost: Send + Sync {
     );
     /// Whether nothing large is in flight to a node. One message can then carry the deliveries of
     /// several queues, although it cannot pass an earlier one.
-    fn is_link_clear(&self, node: u64) -> bool;
+    fn is_link_clear(&self, node: NodeId) -> bool;
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
     /// Has another task call [`ReplicatedGroup::take_transaction_work`] soon. Called with the
@@ -52,14 +53,14 @@ pub trait GroupHost: Send + Sync {
     fn confirm_leadership(&self, group: GroupId, leader: Leader) -> bool;
     /// Whether a peer may have a valid delivery lease, even if this node cannot reach it. Called
     /// with the group's lock held.
-    fn may_hold_lease(&self, node: u64) -> bool;
+    fn may_hold_lease(&self, node: NodeId) -> bool;
     /// How far this node's clock is ahead of the session's, in milliseconds; `None` if unknown.
     fn ahead_ms(&self, of: SessionId) -> Option<i64>;
     /// The round trip to a node; zero if it is this one or unknown. Called with the group's lock
     /// held.
-    fn round_trip(&self, node: u64) -> std::time::Duration;
+    fn round_trip(&self, node: NodeId) -> std::time::Duration;
     /// A node's name for the log. Called with the group's lock held.
-    fn node_name(&self, node: u64) -> String;
+    fn node_name(&self, node: NodeId) -> String;
     /// Schedules [`ReplicatedGroup::tick`] for `at_ms`, which is earlier than the previous
     /// deadline.
     fn timer(&self, group: GroupId, at_ms: u64);
@@ -74,7 +75,7 @@ pub trait GroupHost: Send + Sync {
     fn stepped_down(&self, group: GroupId);
     /// Calls [`GroupSession::pause_publishers`](crate::session::GroupSession::pause_publishers) on `node`. The
     /// call may be lost.
-    fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8);
+    fn pause_publishers(&self, node: NodeId, group: GroupId, queue: QueueId, pause_ms: u8);
     /// Called before this node applies a committed entry, for message tracing.
     fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64);
 }

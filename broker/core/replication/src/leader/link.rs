@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use leveret_bytes::QueueId;
 use leveret_queue::{
-    ConsumerSlot, Delivery, Limiter, Link, MemberLink, Membership, QueueId, Standing, Waiter,
+    ConsumerSlot, Delivery, Limiter, Link, MemberLink, Membership, Standing, Waiter,
 };
 use parking_lot::Mutex;
 

@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use leveret_body_store::sharing::ReceivedBodies;
+use leveret_bytes::{Location, QueueId};
 use leveret_queue::entry::batch::read_messages;
-use leveret_queue::{Location, QueueId, Run, Seq, Stored};
+use leveret_queue::{Run, Seq, Stored};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -76,7 +77,7 @@ impl Lookup {
     pub fn attempt(
         &mut self,
         references: &mut References,
-        unapplied: &[(leveret_storage::Location, Bytes)],
+        unapplied: &[(Location, Bytes)],
         received: &ReceivedBodies,
     ) -> LookupState {
         let mut examined = 0;
@@ -100,7 +101,7 @@ impl Lookup {
     fn read_first(
         &mut self,
         wanted: &Range<Seq>,
-        unapplied: &[(leveret_storage::Location, Bytes)],
+        unapplied: &[(Location, Bytes)],
         examined: &mut usize,
     ) -> Result<Vec<Stored>, LookupState> {
         if let Some(read) = self.read.take_if(|read| read.get().is_some()) {
@@ -112,9 +113,8 @@ impl Lookup {
         let (group, queue, mut found) = (&self.group, self.queue, Vec::new());
         if wanted.start >= group.received(queue) {
             for (location, payload) in unapplied {
-                let location = Location(location.to_u64());
                 let max = usize::try_from(wanted.end - wanted.start).unwrap_or(usize::MAX);
-                read_messages(payload, location, queue, wanted, max, &mut found)
+                read_messages(payload, *location, queue, wanted, max, &mut found)
                     .or(Err(LookupState::Missing))?;
             }
             let has_first = found

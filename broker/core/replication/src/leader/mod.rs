@@ -72,9 +72,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use leveret_body_store::BodyStore;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location, NodeId, QueueId};
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::{Location, QueueId, Replica, Settings};
+use leveret_queue::{Replica, Settings};
 use parking_lot::Mutex;
 
 use self::accounts::PastAccounts;
@@ -108,7 +109,7 @@ pub(crate) const REATTACH_TIMEOUT_MS: u64 = 2000;
 /// One period of leadership on this node: a Raft term and an era.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LeaderEpoch {
-    term: u64,
+    term: LastingTerm,
     era: u64,
 }
 
@@ -116,7 +117,7 @@ struct LeaderEpoch {
 #[derive(Debug)]
 pub struct LeaderInit {
     /// The Raft term.
-    pub term: u64,
+    pub term: LastingTerm,
     /// The group's queues according to the local metadata.
     pub queues: Vec<(QueueId, Settings)>,
     /// The applied index of the local metadata.
@@ -148,7 +149,7 @@ struct State {
 /// This node's member of a queue group: always a replica, and at times the leader.
 pub struct ReplicatedGroup {
     id: GroupId,
-    node: u64,
+    node: NodeId,
     state: TimedMutex<State>,
     /// Lock order: `state` first.
     refusals: Mutex<Refusals>,
@@ -192,7 +193,7 @@ impl ReplicatedGroup {
     /// Creates a follower from a replica, usually that of a checkpoint. `node` is this node's id.
     pub fn new(
         id: GroupId,
-        node: u64,
+        node: NodeId,
         replica: Replica,
         store: Arc<BodyStore>,
         host: Arc<dyn GroupHost>,
@@ -242,8 +243,8 @@ impl ReplicatedGroup {
     }
 
     /// The term in which this node leads, or 0 if it does not lead.
-    pub fn leader_term(&self) -> u64 {
-        self.term.load(Ordering::Acquire)
+    pub fn leader_term(&self) -> LastingTerm {
+        LastingTerm(self.term.load(Ordering::Acquire))
     }
 
     /// This node's id, term and era, if it leads.

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use leveret_queue::{QueueId, Settings};
+use leveret_bytes::{NodeId, QueueId};
+use leveret_queue::Settings;
 
 use super::ReplicatedGroup;
 use super::state::forget_before;
@@ -136,7 +137,7 @@ impl ReplicatedGroup {
     }
 
     /// Stops waiting for an unreachable node to reattach.
-    pub fn stop_awaiting(&self, node: u64, now_ms: u64) {
+    pub fn stop_awaiting(&self, node: NodeId, now_ms: u64) {
         let mut guard = self.state.lock_for("reattach");
         let state = &mut *guard;
         if let Some(leading) = state.leading.as_mut() {
@@ -150,7 +151,7 @@ impl ReplicatedGroup {
     ///
     /// Its auto-delete and expiring queues stay until the node is marked down
     /// ([`ReplicatedGroup::nodes_up`]) or has reattached.
-    pub fn node_down(&self, node: u64, now_ms: u64) {
+    pub fn node_down(&self, node: NodeId, now_ms: u64) {
         let mut guard = self.state.lock_for("requeue");
         if let Some(leading) = guard.leading.as_mut() {
             let released = self.drop_sessions(leading, now_ms, |session| session.node == node);

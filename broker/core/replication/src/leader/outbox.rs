@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::Replica;
 use leveret_queue::transaction::{OutboxItem, OutboxPosition, Record, TransactionId};
-use leveret_queue::{QueueId, Replica};
 use rustc_hash::FxHashMap;
 
 use super::ReplicatedGroup;
@@ -145,7 +145,9 @@ impl ReplicatedGroup {
         let outbox = &mut leading.transactions.outbox;
         let known = self.metadata.load(Ordering::SeqCst);
         for (number, pending) in outbox.items.range(outbox.taken + 1..) {
-            if (pending.targets.iter().chain(&pending.item.holds)).any(|queue| *queue > known) {
+            if (pending.targets.iter().chain(&pending.item.holds))
+                .any(|queue| *queue > QueueId(known))
+            {
                 work.awaits_metadata = true;
                 break;
             }

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 
 use super::ReplicatedGroup;
 use super::actions::Action;

@@ -117,7 +117,7 @@ impl ReplicatedGroup {
                 Ok(builder) => builder,
                 Err(error) => {
                     tracing::error!(
-                        group = self.id,
+                        group = self.id.0,
                         peer = %self.host.node_name(session.node),
                         %error,
                         "dropped a malformed batch of publishes from a peer; its messages are \

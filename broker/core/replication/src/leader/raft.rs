@@ -6,10 +6,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use leveret_body_store::Tenants;
+use leveret_bytes::{Location, NodeId, QueueId};
 use leveret_cluster::ids::Boot;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::{BatchBuilder, EntryReader, Part};
-use leveret_queue::{Applied, Effects, EntryError, Location, Machine, QueueId, Store};
+use leveret_queue::{Applied, Effects, EntryError, Machine, Store};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::actions::Action;
@@ -41,7 +43,7 @@ impl ReplicatedGroup {
     /// then, so the caller must stop the replica.
     pub fn apply(
         &self,
-        (term, index): (u64, u64),
+        (term, index): (LastingTerm, u64),
         payload: &Bytes,
         location: Location,
         barrier: Location,
@@ -96,7 +98,7 @@ impl ReplicatedGroup {
                 assert!(!leveret_host::is_simulated(), "queue {queue}: {account:?}");
                 let (vhost, name) = Tenants::of(&self.store).names(queue).unzip();
                 tracing::error!(
-                    group = self.id,
+                    group = self.id.0,
                     vhost = vhost.as_deref(),
                     queue = name.as_deref(),
                     ?account,
@@ -129,7 +131,7 @@ impl ReplicatedGroup {
                 // Raft dropped an earlier proposal. In a new era the sessions resend all
                 // uncommitted batches in order.
                 tracing::warn!(
-                    group = self.id,
+                    group = self.id.0,
                     index,
                     "Raft dropped an uncommitted batch; nodes resend it, and no message is lost. \
                      No action is needed"
@@ -160,7 +162,7 @@ impl ReplicatedGroup {
     pub fn become_leader(
         &self,
         init: LeaderInit,
-        reachable: impl FnOnce() -> BTreeSet<u64>,
+        reachable: impl FnOnce() -> BTreeSet<NodeId>,
     ) -> Leader {
         let LeaderInit {
             term,
@@ -189,7 +191,7 @@ impl ReplicatedGroup {
                 .load(Ordering::Acquire)
                 .max(moves.first_seq()),
         );
-        machine.used_below(formed);
+        machine.used_below(QueueId(formed));
         moves.restore_uses(&mut machine);
         for id in state.removed.unconditional() {
             machine.note_unconditional_delete(id);
@@ -202,7 +204,10 @@ impl ReplicatedGroup {
         // Remove queues that were deleted while no leader could log it. A queue's id is the index
         // of the command that created it, so an id above `metadata` is new, not deleted.
         for (queue, stored) in state.replica.queues() {
-            if queue <= metadata && !known.contains(&queue) && !moves.incoming.contains(&queue) {
+            if queue <= QueueId(metadata)
+                && !known.contains(&queue)
+                && !moves.incoming.contains(&queue)
+            {
                 batch.remove(queue);
                 if self.host.has_queue(queue) {
                     // Another group has the messages.
@@ -223,7 +228,7 @@ impl ReplicatedGroup {
         self.unreadable.store(false, Ordering::Release);
         let era = moves.era(self.era.fetch_add(1, Ordering::AcqRel) + 1);
         let epoch = LeaderEpoch { term, era };
-        self.term.store(term, Ordering::Release);
+        self.term.store(term.0, Ordering::Release);
         // Always propose a first entry: only its commit proves the leadership, since Raft's role
         // may be stale after a long pause.
         let payload = batch.finish(Some(Arc::clone(&self.gauge)));

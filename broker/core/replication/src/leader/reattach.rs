@@ -5,7 +5,8 @@
 
 use std::num::NonZeroU64;
 
-use leveret_queue::{QueueId, Replica};
+use leveret_bytes::{NodeId, QueueId};
+use leveret_queue::Replica;
 use rustc_hash::FxHashSet;
 
 use super::ReplicatedGroup;
@@ -68,7 +69,7 @@ impl ReplicatedGroup {
         &self,
         leading: &mut LeaderState,
         replica: &Replica,
-        node: u64,
+        node: NodeId,
         now_ms: u64,
     ) {
         if leading.awaited.remove(&node) {
@@ -99,7 +100,7 @@ impl ReplicatedGroup {
             let awaited = leading.awaited.iter();
             let names: Vec<String> = awaited.map(|node| self.host.node_name(*node)).collect();
             tracing::warn!(
-                group = self.id,
+                group = self.id.0,
                 nodes = %names.join(","),
                 "nodes did not reattach their consumers to the new leader in time; the messages \
                  that those hold may be redelivered. Check the load of these nodes"

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
+use leveret_bytes::QueueId;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, EntryBuilder, Replica};
@@ -108,7 +109,7 @@ impl ReplicatedGroup {
                 // Releasing its consumers would hand their unacked messages or their active role to
                 // others. A new era lets every session reattach first.
                 tracing::debug!(
-                    group = self.id,
+                    group = self.id.0,
                     peer = %self.host.node_name(session.node),
                     "a node reattaches its consumers again; resetting the leader state"
                 );
@@ -238,7 +239,7 @@ impl ReplicatedGroup {
     /// Whether the message names a queue that the local metadata does not have yet. A queue's id is
     /// the index of the metadata command that created it.
     pub(super) fn names_unknown_queue(&self, msg: &ToLeader) -> bool {
-        let known = self.metadata.load(Ordering::SeqCst);
+        let known = QueueId(self.metadata.load(Ordering::SeqCst));
         match msg {
             ToLeader::Reattach { claims, .. } => {
                 claims.iter().any(|claim| claim.attach.queue > known)

@@ -12,11 +12,12 @@ use std::io;
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
+use leveret_bytes::{Location, QueueId};
 use leveret_cluster::raft::codec::{Malformed, Reader};
-use leveret_cluster::raft::types::{LogId, log_id};
+use leveret_cluster::raft::types::{LogId, Term, log_id};
 use leveret_cluster::{METADATA_GROUP, STAGED};
 use leveret_queue::entry::batch::{is_batch, read_messages};
-use leveret_queue::{EntryBuilder, Location, QueueId, QueueState, Run, Seq, Stored};
+use leveret_queue::{EntryBuilder, QueueState, Run, Seq, Stored};
 use leveret_storage::{ReadError, RecordKind, Verify};
 
 use super::ReplicatedGroup;
@@ -163,7 +164,7 @@ impl ReplicatedGroup {
         &self,
         queue: QueueId,
         seqs: Range<Seq>,
-        entries: impl Iterator<Item = leveret_storage::Location>,
+        entries: impl Iterator<Item = Location>,
     ) -> io::Result<Copies> {
         let received = self.received(queue);
         if seqs.start < received {
@@ -176,7 +177,7 @@ impl ReplicatedGroup {
                 Err(ReadError::Damaged(_)) => continue,
                 record => record.map_err(io::Error::other)?,
             };
-            let (location, before) = (Location(at.to_u64()), found.len());
+            let (location, before) = (at, found.len());
             // Blank entries and memberships are no batches, and have no messages.
             if is_batch(&record.payload) {
                 read_messages(
@@ -229,11 +230,10 @@ impl ReplicatedGroup {
         let (mut last_indexes, mut next) = (BTreeMap::new(), seqs.start);
         while let Some(run) = state.as_ref().and_then(|s| first_run(s, next..seqs.end)) {
             next = run.end();
-            let start = leveret_storage::Location::from_u64(run.location.0);
+            let start = run.location;
             let walk = self.store.journal().walk_with(start, Verify::Headers);
             let records = walk.skipping_damage().map_while(Result::ok);
-            let records =
-                records.take_while(|record| run.covers(Location(record.location.to_u64())));
+            let records = records.take_while(|record| run.covers(record.location));
             let entries = records
                 .filter(|r| (r.header.kind, r.header.group) == (RecordKind::Entry, self.id()));
             let mut ids: Vec<_> = entries
@@ -254,7 +254,7 @@ impl ReplicatedGroup {
         }
         last_indexes
             .into_iter()
-            .map(|(term, index)| log_id(term, index))
+            .map(|(term, index)| log_id(Term(term), index))
             .collect()
     }
 
@@ -267,11 +267,11 @@ impl ReplicatedGroup {
         entry: &mut EntryBuilder,
         copies: &mut Copies,
     ) -> io::Result<Seq> {
-        let start = leveret_storage::Location::from_u64(run.location.0);
+        let start = run.location;
         let mut next = run.first;
         for record in self.store.journal().walk_segment(start).skipping_damage() {
             let record = record.map_err(io::Error::other)?;
-            let (header, location) = (record.header, Location(record.location.to_u64()));
+            let (header, location) = (record.header, record.location);
             if !run.covers(location) {
                 break;
             }
@@ -325,7 +325,7 @@ impl ReplicatedGroup {
             let (mut read, all) = (Vec::new(), 0..Seq::MAX);
             read_messages(
                 &answer.entry,
-                Location::START,
+                Location::ZERO,
                 queue,
                 &all,
                 usize::MAX,

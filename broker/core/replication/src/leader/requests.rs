@@ -1,6 +1,7 @@
 //! Dispatches a session's messages, and executes its requests on the queue machine.
 
-use leveret_queue::{DeadReason, QueueId, Replica, Seq, StreamQuery};
+use leveret_bytes::QueueId;
+use leveret_queue::{DeadReason, Replica, Seq, StreamQuery};
 
 use super::ReplicatedGroup;
 use super::actions::Action;

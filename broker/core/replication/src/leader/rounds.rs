@@ -1,7 +1,8 @@
 //! A leader's part in the node's rounds of proposals: it keeps filling a small entry until the
 //! host releases it.
 
-use leveret_queue::{EntryBuilder, QueueId, SessionId};
+use leveret_bytes::{NodeId, QueueId};
+use leveret_queue::{EntryBuilder, SessionId};
 
 use super::ReplicatedGroup;
 use super::state::LeaderState;
@@ -16,7 +17,7 @@ pub const CONCURRENT_FLOWS: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
     /// The id of the publishers' node.
-    pub node: u64,
+    pub node: NodeId,
     /// The first queue that a batch names.
     pub queue: QueueId,
 }

@@ -6,12 +6,12 @@ use std::sync::atomic::AtomicI64;
 
 use bytes::Bytes;
 use leveret_body_store::BodyStore;
+use leveret_bytes::{NodeId, QueueId};
 use leveret_cluster::ids::Boot;
-use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::entry::REFUSABLE;
 use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge, OpRef};
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, QueueId, Replica,
+    ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, Replica,
 };
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};

@@ -6,9 +6,10 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_body_store::{BodyStore, RELOCATE_SLICE};
+use leveret_bytes::{Location, QueueId};
 use leveret_cluster::log::compactor::{Compactable, Messages};
 use leveret_cluster::log::reclaim::{Live, ReclaimError};
-use leveret_queue::{Location, QueueId, QueueState, Replica, Seq};
+use leveret_queue::{QueueState, Replica, Seq};
 
 use super::ReplicatedGroup;
 use super::refusals::Refusals;
@@ -85,11 +86,11 @@ impl ReplicatedGroup {
         &self,
         entry: Bytes,
         moved: &[(QueueId, Seq)],
-    ) -> Result<leveret_storage::Location, ReclaimError> {
+    ) -> Result<Location, ReclaimError> {
         leveret_host::reached("a replica rewrites messages");
         let (journal, kind) = (self.store.journal(), leveret_storage::RecordKind::Relocated);
         let at = journal.append(kind, 0, self.id, 0, 0, entry, false)?;
-        let location = Location(at.to_u64());
+        let location = at;
         for slice in moved.chunks(RELOCATE_SLICE) {
             let mut guard = self.state.lock_for("relocate");
             let state = &mut *guard;
@@ -115,7 +116,7 @@ impl ReplicatedGroup {
     pub fn mark_unreadable(&self, error: &str) {
         if !self.unreadable.swap(true, Ordering::AcqRel) {
             tracing::error!(
-                group = self.id,
+                group = self.id.0,
                 error,
                 "cannot read a message that a follower needs; transferring the leadership to a \
                  node with another copy. Check the disk, and replace this node if the error \

@@ -9,7 +9,7 @@
 //! | known to this leader | New consumers, gets and purges of the queues whose messages it holds. |
 //! | unknown, because the leader is new | Also their deliveries, wherever it may hold messages. |
 
-use leveret_queue::QueueId;
+use leveret_bytes::{NodeId, QueueId};
 use rustc_hash::FxHashSet;
 
 use super::state::{LeaderState, uses_queue};
@@ -75,7 +75,7 @@ impl Suspects {
 impl ReplicatedGroup {
     /// Stops the deliveries to a suspect. Its consumers keep their messages until it reattaches, or
     /// until [`ReplicatedGroup::node_down`].
-    pub fn suspend_node(&self, node: u64, now_ms: u64) {
+    pub fn suspend_node(&self, node: NodeId, now_ms: u64) {
         let mut guard = self.state.lock_for("requeue");
         if let Some(leading) = guard.leading.as_deref_mut() {
             let (mut sessions, mut queues) = (Vec::new(), Vec::new());

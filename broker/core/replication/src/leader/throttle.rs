@@ -5,7 +5,8 @@
 //!
 //! Work is counted in *units*: one for each message, and one for each [`UNIT_BYTES`] of its body.
 
-use leveret_queue::{EntryBuilder, Machine, QueueId};
+use leveret_bytes::{NodeId, QueueId};
+use leveret_queue::{EntryBuilder, Machine};
 
 use super::actions::Action;
 use crate::session::{BULK_BYTES, PAUSED_QUEUES_MAX};
@@ -56,7 +57,7 @@ impl Lag {
 struct Watched {
     queue: QueueId,
     /// The nodes of the bulk publishers.
-    nodes: Vec<u64>,
+    nodes: Vec<NodeId>,
     published_ms: u64,
     lag: Lag,
 }
@@ -69,7 +70,7 @@ impl Throttle {
     /// Records an entry that a client of `node` has published.
     pub(super) fn published(
         &mut self,
-        node: u64,
+        node: NodeId,
         entry: &EntryBuilder,
         machine: &Machine,
         now_ms: u64,

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::transaction::{
     Failure, Fences, OutboxItem, OutboxPosition, Record, TransactionId,
 };
-use leveret_queue::{EntryBuilder, QueueId, Replica, Settle};
+use leveret_queue::{EntryBuilder, Replica, Settle};
 
 use super::ReplicatedGroup;
 use super::outbox::TransactionOutbox;
@@ -278,7 +279,7 @@ impl ReplicatedGroup {
         &self,
         leading: &mut LeaderState,
         session: SessionId,
-        (id, home): (TransactionId, u32),
+        (id, home): (TransactionId, GroupId),
         entry: &mut EntryBuilder,
         settles: &[Settlement],
         now_ms: u64,

@@ -1,8 +1,7 @@
 //! Read-only views of the group's queues, for the CLI, the management API and stream readers.
 
-use leveret_queue::{
-    ConsumerSlot, GetResult, PEEK_BYTES_MAX, QueueId, QueueView, Run, Seq, StoreError,
-};
+use leveret_bytes::{NodeId, QueueId};
+use leveret_queue::{ConsumerSlot, GetResult, PEEK_BYTES_MAX, QueueView, Run, Seq, StoreError};
 
 use super::ReplicatedGroup;
 
@@ -29,7 +28,7 @@ impl ReplicatedGroup {
         queue: QueueId,
         slot: ConsumerSlot,
         handle: u64,
-    ) -> Option<(u64, ConsumerSlot)> {
+    ) -> Option<(NodeId, ConsumerSlot)> {
         let state = self.state.lock();
         let (session, _) = state.leading.as_ref()?.peers.iter().find(|(_, peer)| {
             let consumer = peer.consumers.get(&handle);

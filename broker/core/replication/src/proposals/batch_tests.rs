@@ -1,10 +1,14 @@
 //! Tests of how commands are grouped into entries.
 
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_topology::{Command, SetGlobalParameter};
 
 use super::*;
 
-const SESSION: SessionId = SessionId { node: 1, boot: 5 };
+const SESSION: SessionId = SessionId {
+    node: NodeId(1),
+    boot: 5,
+};
 
 /// Records the first and the last number of each entry.
 #[derive(Default)]
@@ -28,13 +32,17 @@ impl Proposer {
         let entries = Arc::new(Entries::default());
         let proposals = Proposals::new(SESSION, entries.clone());
         let proposer = Proposer { proposals, entries };
-        proposer.elect(1);
+        proposer.elect(LastingTerm(1));
         proposer
     }
 
-    fn elect(&self, term: u64) {
+    fn elect(&self, term: LastingTerm) {
         let (node, era) = (2, 0);
-        self.proposals.set_leader(Some(Leader { node, term, era }));
+        self.proposals.set_leader(Some(Leader {
+            node: NodeId(node),
+            term,
+            era,
+        }));
     }
 
     fn propose(&self, count: usize) {
@@ -83,7 +91,7 @@ fn chain_stays_in_one_entry_when_it_is_resent() {
     proposer.propose(1);
     proposer.apply(1);
     proposer.sent();
-    proposer.elect(2);
+    proposer.elect(LastingTerm(2));
     assert_eq!(proposer.sent(), [(2, 300), (301, 601)]);
 }
 

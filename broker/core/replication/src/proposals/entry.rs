@@ -11,7 +11,7 @@
 //! is refused if the command before it was refused. A chain never spans entries.
 
 use bytes::Bytes;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, NodeId};
 use leveret_queue::SessionId;
 
 /// Size of the header, in bytes.
@@ -42,7 +42,7 @@ pub(super) fn encode(session: SessionId, commands: &[EncodedCommand<'_>]) -> Byt
     let mut out = Vec::with_capacity(HEADER_BYTES + bytes);
     out.extend_from_slice(&[1, kind, 0, 0, 0, 0, 0, 0]);
     let first = commands.first().map_or(0, |command| command.number);
-    for word in [session.node, session.boot, first] {
+    for word in [session.node.0, session.boot, first] {
         out.extend_from_slice(&word.to_le_bytes());
     }
     for command in commands {
@@ -62,7 +62,13 @@ pub fn entry_head(payload: &[u8]) -> Option<(SessionId, u64)> {
         return None;
     };
     let (node, boot) = (input.u64().ok()?, input.u64().ok()?);
-    Some((SessionId { node, boot }, input.u64().ok()?))
+    Some((
+        SessionId {
+            node: NodeId(node),
+            boot,
+        },
+        input.u64().ok()?,
+    ))
 }
 
 /// Splits an entry into its commands, and returns them with their session.
@@ -95,11 +101,16 @@ pub fn split_entry(payload: &[u8]) -> Result<(SessionId, Vec<EncodedCommand<'_>>
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::NodeId;
+
     use super::*;
 
     #[test]
     fn batch_has_the_documented_bytes_and_a_damaged_one_is_refused() {
-        let session = SessionId { node: 3, boot: 5 };
+        let session = SessionId {
+            node: NodeId(3),
+            boot: 5,
+        };
         let command = |number, is_chained, json| EncodedCommand {
             number,
             is_chained,

@@ -4,10 +4,8 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_bytes::{ByteReader, Invalid};
-use leveret_queue::{
-    DeadReason, EntryBuf, Message, QueueId, Seq, Settle, SettledRange, Standing, Start,
-};
+use leveret_bytes::{ByteReader, Invalid, QueueId};
+use leveret_queue::{DeadReason, EntryBuf, Message, Seq, Settle, SettledRange, Standing, Start};
 
 use super::{
     Attach, BatchContent, ConsumerEvent, ConsumerKey, InitialCredit, Item, Malformed, Settlement,
@@ -45,7 +43,7 @@ impl Writer<'_> {
             | u8::from(a.membership.is_some()) << 5
             | u8::from(a.is_mover) << 6
             | u8::from(matches!(a.credit, InitialCredit::Pooled { .. })) << 7;
-        self.u64(a.key).u64(a.queue).u8(flags);
+        self.u64(a.key).u64(a.queue.0).u8(flags);
         self.u32(a.priority as u32).u32(a.prefetch);
         match a.credit {
             InitialCredit::Bytes(bytes) => self.u32(bytes),
@@ -78,7 +76,7 @@ impl Writer<'_> {
     }
 
     pub(super) fn settle(&mut self, settle: &Settlement) {
-        self.u64(settle.queue).u8(encode_settle(settle.how));
+        self.u64(settle.queue.0).u8(encode_settle(settle.how));
         self.u8(u8::from(settle.consumer.is_some()));
         self.u64(settle.consumer.unwrap_or(0));
         self.count(settle.ranges.len());
@@ -111,7 +109,7 @@ impl Writer<'_> {
     }
 
     pub(super) fn get(&mut self, request: u64, queue: QueueId, holder: Option<ConsumerKey>) {
-        self.u64(request).u64(queue);
+        self.u64(request).u64(queue.0);
         self.u8(u8::from(holder.is_some())).u64(holder.unwrap_or(0));
     }
 
@@ -205,7 +203,7 @@ impl<'a> Reader<'a> {
         let (key, queue, flags) = (self.u64()?, self.u64()?, self.u8()?);
         Ok(Attach {
             key,
-            queue,
+            queue: QueueId(queue),
             no_ack: flags & 1 != 0,
             exclusive: flags & 2 != 0,
             passive: flags & 4 != 0,
@@ -260,7 +258,7 @@ impl<'a> Reader<'a> {
             Ok(SettledRange::decode(range, how))
         });
         Ok(Settlement {
-            queue,
+            queue: QueueId(queue),
             consumer: held.then_some(key),
             how,
             ranges: ranges.collect::<Result<_, Malformed>>()?,

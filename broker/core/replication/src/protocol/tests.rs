@@ -9,6 +9,9 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use leveret_body_store::sharing::ReceivedBodies;
+use leveret_bytes::GroupId;
+use leveret_bytes::NodeId;
+use leveret_bytes::QueueId;
 use leveret_cluster::version::NEWEST;
 use leveret_queue::{DeadReason, Message, Settle, SettleCause, SettledRange, Standing, Start};
 
@@ -66,7 +69,7 @@ pub(crate) fn item() -> Item {
 fn attach() -> Attach {
     Attach {
         key: 7,
-        queue: 9,
+        queue: QueueId(9),
         no_ack: true,
         exclusive: false,
         passive: true,
@@ -99,7 +102,7 @@ fn pooled_mover(is_stalled: bool) -> Attach {
 
 fn every_cause() -> Vec<Settlement> {
     let settle = |(how, cause)| Settlement {
-        queue: 9,
+        queue: QueueId(9),
         consumer: Some(7),
         how,
         ranges: [SettledRange {
@@ -132,13 +135,17 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
         held: vec![1, 5, 2],
     };
     let annotations = Annotations {
-        queue,
+        queue: QueueId(queue),
         seq: 5,
         encoded: Bytes::from_static(b"added"),
     };
     let acks = || every_cause()[..1].to_vec();
     let publishes = || BatchContent::Publishes(Bytes::from_static(b"entry"));
-    let report = |event| Report { queue, key, event };
+    let report = |event| Report {
+        queue: QueueId(queue),
+        key,
+        event,
+    };
     let batch = |settles, mode, content| Batch {
         number: 8,
         settles,
@@ -175,16 +182,16 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
         grant: Grant { .. } => Grant { key, slots: 3 },
         window_full: WindowFull { .. } => WindowFull { key },
         share_window: ShareWindow { .. } => ShareWindow { key },
-        get: Get { holder: None, .. } => Get { request, queue, holder: None },
-        get_held: Get { holder: Some(_), .. } => Get { request, queue, holder: Some(key) },
-        backlog: Backlog { .. } => Backlog { request, queue, key },
-        get_or_backlog: GetOrBacklog { .. } => GetOrBacklog { request, queue, key },
+        get: Get { holder: None, .. } => Get { request, queue: QueueId(queue), holder: None },
+        get_held: Get { holder: Some(_), .. } => Get { request, queue: QueueId(queue), holder: Some(key) },
+        backlog: Backlog { .. } => Backlog { request, queue: QueueId(queue), key },
+        get_or_backlog: GetOrBacklog { .. } => GetOrBacklog { request, queue: QueueId(queue), key },
         lease_probe: LeaseProbe { .. } => LeaseProbe { request },
-        purge: Purge { .. } => Purge { request, queue },
-        count: Counts { .. } => Counts { request, queue, touch: true },
-        delete: Delete { .. } => Delete { request, queue, if_empty: true, if_unused: false },
+        purge: Purge { .. } => Purge { request, queue: QueueId(queue) },
+        count: Counts { .. } => Counts { request, queue: QueueId(queue), touch: true },
+        delete: Delete { .. } => Delete { request, queue: QueueId(queue), if_empty: true, if_unused: false },
         dead_lettered: DeadLettered { .. }
-            => DeadLettered { queue, seq: 3, reason: DeadReason::MaxLen },
+            => DeadLettered { queue: QueueId(queue), seq: 3, reason: DeadReason::MaxLen },
         settle_stream: SettleStream { .. } => SettleStream { settle: acks().remove(0) },
     }
 }
@@ -263,7 +270,7 @@ fn messages_from_the_leader_have_the_released_bytes() {
 #[test]
 fn packed_messages_have_the_released_bytes() {
     let packing = Packing {
-        queue: 9,
+        queue: QueueId(9),
         is_stream: false,
         has_replica: false,
     };
@@ -288,7 +295,14 @@ fn reports_of_lost_deliveries_decode_as_they_were_encoded() {
         ConsumerEvent::LostSettled { count },
     ] {
         for version in [10, NEWEST] {
-            let (msg, mut out) = (ToLeader::Report { queue, key, event }, Vec::new());
+            let (msg, mut out) = (
+                ToLeader::Report {
+                    queue: QueueId(queue),
+                    key,
+                    event,
+                },
+                Vec::new(),
+            );
             assert!(msg.encode(&mut out, version).is_none());
             assert_eq!(ToLeader::decode(&Bytes::from(out)), Ok(msg));
         }
@@ -325,12 +339,12 @@ fn stream_messages_decode_as_they_were_encoded() {
     for msg in [
         ToLeader::StreamQuery {
             request,
-            queue,
+            queue: QueueId(queue),
             query,
         },
         ToLeader::StreamQuery {
             request,
-            queue,
+            queue: QueueId(queue),
             query: StreamQuery::CountFrom(vec![0, u64::MAX]),
         },
         ToLeader::Deactivated { key },
@@ -364,17 +378,20 @@ fn stream_messages_decode_as_they_were_encoded() {
 #[test]
 fn transaction_messages_decode_as_they_were_encoded() {
     use leveret_queue::transaction::{Failure, OutboxItem, TransactionId};
-    let session = SessionId { node: 1, boot: 2 };
+    let session = SessionId {
+        node: NodeId(1),
+        boot: 2,
+    };
     let id = TransactionId { session, number: 3 };
     let entry = Bytes::from_static(b"entry");
     let item = OutboxItem {
         entry: Bytes::from_static(b"others"),
-        holds: vec![9],
-        groups: vec![257, 512],
+        holds: vec![QueueId(9)],
+        groups: vec![GroupId(257), GroupId(512)],
     };
     let actions = [
         StepAction::Prepare {
-            home: 256,
+            home: GroupId(256),
             entry: entry.clone(),
         },
         StepAction::Commit {
@@ -390,12 +407,12 @@ fn transaction_messages_decode_as_they_were_encoded() {
             planned_at: None,
         },
         StepAction::Decide {
-            queue: 9,
+            queue: QueueId(9),
             is_committed: true,
         },
         StepAction::Fence,
         StepAction::Pause {
-            unavailable: vec![288],
+            unavailable: vec![GroupId(288)],
         },
         StepAction::Resume,
         StepAction::Commit {
@@ -404,7 +421,7 @@ fn transaction_messages_decode_as_they_were_encoded() {
             is_delayed: false,
             planned_at: Some(7),
         },
-        StepAction::PauseQueue { queue: 9 },
+        StepAction::PauseQueue { queue: QueueId(9) },
     ];
     let batches = actions.map(|action| ToLeader::Batch {
         number: 5,

@@ -1,9 +1,10 @@
 //! The messages that a session sends to its leader.
 
 use bytes::Bytes;
+use leveret_bytes::QueueId;
 use leveret_queue::transaction::TransactionId;
 use leveret_queue::{
-    DeadReason, Membership, QueueId, Seq, Settle, SettledRange, Standing, Start, StreamQuery,
+    DeadReason, Membership, Seq, Settle, SettledRange, Standing, Start, StreamQuery,
 };
 use smallvec::SmallVec;
 

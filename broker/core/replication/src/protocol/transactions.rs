@@ -1,8 +1,7 @@
 //! The steps of a transaction, which a session sends in batches. Needs cluster version 10.
 
 use bytes::Bytes;
-use leveret_cluster::GroupId;
-use leveret_queue::QueueId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::transaction::{OutboxItem, TransactionId};
 
 use super::Malformed;
@@ -92,7 +91,7 @@ impl Writer<'_> {
         step.id.encode(self.0);
         self.u64(step.oldest_open);
         match &step.action {
-            StepAction::Prepare { home, .. } => _ = self.u8(1).u32(*home),
+            StepAction::Prepare { home, .. } => _ = self.u8(1).u32(home.0),
             StepAction::Commit {
                 outgoing,
                 is_delayed,
@@ -112,14 +111,14 @@ impl Writer<'_> {
             StepAction::Decide {
                 queue,
                 is_committed,
-            } => _ = self.u8(3).u64(*queue).u8((*is_committed).into()),
+            } => _ = self.u8(3).u64(queue.0).u8((*is_committed).into()),
             StepAction::Fence => _ = self.u8(4),
             StepAction::Pause { unavailable } => {
                 self.u8(5).count(unavailable.len());
-                unavailable.iter().for_each(|group| _ = self.u32(*group));
+                unavailable.iter().for_each(|group| _ = self.u32(group.0));
             }
             StepAction::Resume => _ = self.u8(6),
-            StepAction::PauseQueue { queue } => _ = self.u8(8).u64(*queue),
+            StepAction::PauseQueue { queue } => _ = self.u8(8).u64(queue.0),
         }
     }
 }
@@ -131,7 +130,7 @@ impl Reader<'_> {
         let oldest_open = self.u64()?;
         let action = match self.u8()? {
             1 => StepAction::Prepare {
-                home: self.u32()?,
+                home: GroupId(self.u32()?),
                 entry: self.tail()?,
             },
             tag @ (2 | 7) => StepAction::Commit {
@@ -141,15 +140,17 @@ impl Reader<'_> {
                 entry: self.tail()?,
             },
             3 => StepAction::Decide {
-                queue: self.u64()?,
+                queue: QueueId(self.u64()?),
                 is_committed: self.flag()?,
             },
             4 => StepAction::Fence,
             5 => StepAction::Pause {
-                unavailable: self.many(4, |reader| Ok(reader.u32()?))?,
+                unavailable: self.many(4, |reader| Ok(GroupId(reader.u32()?)))?,
             },
             6 => StepAction::Resume,
-            8 => StepAction::PauseQueue { queue: self.u64()? },
+            8 => StepAction::PauseQueue {
+                queue: QueueId(self.u64()?),
+            },
             _ => return Err(Malformed(self.offset() - 1)),
         };
         Ok(TransactionStep {

@@ -7,7 +7,8 @@
 //! A settle that stands for a mode or an event names no message. A leader that does not know the
 //! mode or the event therefore ignores it.
 
-use leveret_queue::{QueueId, Settle, SettledRange};
+use leveret_bytes::QueueId;
+use leveret_queue::{Settle, SettledRange};
 
 use super::{
     Annotations, Attach, BatchContent, ConsumerEvent, ConsumerKey, FromLeader, InitialCredit,
@@ -20,7 +21,7 @@ const EARLY_ACKS: u64 = 0;
 const NO_REQUEST: u64 = 0;
 /// An id that no queue has. [`ToLeader::LeaseProbe`] is encoded as a get from it, which leaders of
 /// all releases answer.
-const NO_QUEUE: QueueId = 0;
+const NO_QUEUE: QueueId = QueueId(0);
 
 /// The first byte of annotations, where an entry has its version.
 const ANNOTATIONS: u8 = 0x80;
@@ -103,7 +104,7 @@ impl BatchContent {
             && let Some(seq) = rest.first_chunk()
         {
             BatchContent::Annotations(Box::new(Annotations {
-                queue: u64::from_le_bytes(*queue),
+                queue: QueueId(u64::from_le_bytes(*queue)),
                 seq: u64::from_le_bytes(*seq),
                 encoded: bytes.slice(ANNOTATIONS_HEAD_BYTES..),
             }))

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use leveret_bytes::DataFeature;
+use leveret_bytes::{DataFeature, QueueId};
 use leveret_queue::transaction::{Failure, TransactionId};
 
 use super::codec::{ATTACH_BYTES, ITEM_BYTES, Reader, Writer, decode_reason};
@@ -57,7 +57,7 @@ impl ToLeader {
                             .u8(21)
                             .batch(*number, settles)
                             .u8(is_unawaited.into());
-                        writer.u64(added.queue).u64(added.seq);
+                        writer.u64(added.queue.0).u64(added.seq);
                         return Some(added.encoded.clone());
                     }
                     _ if is_unawaited => _ = writer.u8(20).batch(*number, settles),
@@ -96,25 +96,25 @@ impl ToLeader {
                 request,
                 queue,
                 holder: Some(key),
-            } => _ = writer.u8(24).u64(*request).u64(*queue).u64(*key),
+            } => _ = writer.u8(24).u64(*request).u64(queue.0).u64(*key),
             ToLeader::Backlog {
                 request,
                 queue,
                 key,
-            } => _ = writer.u8(25).u64(*request).u64(*queue).u64(*key),
+            } => _ = writer.u8(25).u64(*request).u64(queue.0).u64(*key),
             ToLeader::LeaseProbe { request } => _ = writer.u8(26).u64(*request),
             ToLeader::Purge { request, queue } => {
-                writer.u8(8).u64(*request).u64(*queue);
+                writer.u8(8).u64(*request).u64(queue.0);
             }
             ToLeader::Counts {
                 request,
                 queue,
                 touch,
             } => {
-                writer.u8(9).u64(*request).u64(*queue).u8(u8::from(*touch));
+                writer.u8(9).u64(*request).u64(queue.0).u8(u8::from(*touch));
             }
             ToLeader::DeadLettered { queue, seq, reason } => {
-                writer.u8(10).u64(*queue).u64(*seq).u8(*reason as u8);
+                writer.u8(10).u64(queue.0).u64(*seq).u8(*reason as u8);
             }
             ToLeader::Grant { key, slots } => {
                 writer.u8(11).u64(*key).u32(*slots);
@@ -131,7 +131,7 @@ impl ToLeader {
                 if_empty,
                 if_unused,
             } => {
-                writer.u8(13).u64(*request).u64(*queue);
+                writer.u8(13).u64(*request).u64(queue.0);
                 writer.u8(u8::from(*if_empty)).u8(u8::from(*if_unused));
             }
             ToLeader::SettleStream { settle } => writer.u8(14).settle(settle),
@@ -139,7 +139,7 @@ impl ToLeader {
                 request,
                 queue,
                 query,
-            } => writer.u8(15).u64(*request).u64(*queue).stream_query(query),
+            } => writer.u8(15).u64(*request).u64(queue.0).stream_query(query),
             ToLeader::Replayed { key, seqs } => {
                 writer.u8(17).u64(*key).u64(seqs.start).u64(seqs.end);
             }
@@ -151,7 +151,7 @@ impl ToLeader {
                 writer.u8(16).u64(*key);
             }
             ToLeader::Report { queue, key, event } => {
-                writer.u8(28).u64(*queue).u64(*key).event(*event);
+                writer.u8(28).u64(queue.0).u64(*key).event(*event);
             }
         }
         None
@@ -204,26 +204,26 @@ impl ToLeader {
             7 => match (reader.u64()?, reader.u64()?, reader.flag()?, reader.u64()?) {
                 (request, queue, false, _) => ToLeader::Get {
                     request,
-                    queue,
+                    queue: QueueId(queue),
                     holder: None,
                 },
                 (request, queue, true, key) => ToLeader::GetOrBacklog {
                     request,
-                    queue,
+                    queue: QueueId(queue),
                     key,
                 },
             },
             8 => ToLeader::Purge {
                 request: reader.u64()?,
-                queue: reader.u64()?,
+                queue: QueueId(reader.u64()?),
             },
             9 => ToLeader::Counts {
                 request: reader.u64()?,
-                queue: reader.u64()?,
+                queue: QueueId(reader.u64()?),
                 touch: reader.flag()?,
             },
             10 => ToLeader::DeadLettered {
-                queue: reader.u64()?,
+                queue: QueueId(reader.u64()?),
                 seq: reader.u64()?,
                 reason: decode_reason(reader.u8()?).ok_or(Malformed(reader.offset() - 1))?,
             },
@@ -234,7 +234,7 @@ impl ToLeader {
             12 => ToLeader::ShareWindow { key: reader.u64()? },
             13 => ToLeader::Delete {
                 request: reader.u64()?,
-                queue: reader.u64()?,
+                queue: QueueId(reader.u64()?),
                 if_empty: reader.flag()?,
                 if_unused: reader.flag()?,
             },
@@ -243,7 +243,7 @@ impl ToLeader {
             },
             15 => ToLeader::StreamQuery {
                 request: reader.u64()?,
-                queue: reader.u64()?,
+                queue: QueueId(reader.u64()?),
                 query: reader.stream_query()?,
             },
             16 => ToLeader::Deactivated { key: reader.u64()? },
@@ -267,7 +267,7 @@ impl ToLeader {
                 settles: reader.settles()?,
                 mode: mode(reader.flag()?),
                 content: BatchContent::Annotations(Box::new(Annotations {
-                    queue: reader.u64()?,
+                    queue: QueueId(reader.u64()?),
                     seq: reader.u64()?,
                     encoded: reader.tail()?,
                 })),
@@ -278,12 +278,12 @@ impl ToLeader {
             23 => ToLeader::StopDeliveries { key: reader.u64()? },
             24 => ToLeader::Get {
                 request: reader.u64()?,
-                queue: reader.u64()?,
+                queue: QueueId(reader.u64()?),
                 holder: Some(reader.u64()?),
             },
             25 => ToLeader::Backlog {
                 request: reader.u64()?,
-                queue: reader.u64()?,
+                queue: QueueId(reader.u64()?),
                 key: reader.u64()?,
             },
             26 => ToLeader::LeaseProbe {
@@ -291,7 +291,7 @@ impl ToLeader {
             },
             27 => ToLeader::WindowFull { key: reader.u64()? },
             28 => ToLeader::Report {
-                queue: reader.u64()?,
+                queue: QueueId(reader.u64()?),
                 key: reader.u64()?,
                 event: reader.event()?,
             },

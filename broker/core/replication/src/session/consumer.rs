@@ -3,9 +3,8 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use leveret_queue::{
-    ConsumerSpec, MemberLink, QueueId, Seq, SettleCause, Standing, Start, Tags, Turn,
-};
+use leveret_bytes::QueueId;
+use leveret_queue::{ConsumerSpec, MemberLink, Seq, SettleCause, Standing, Start, Tags, Turn};
 
 use super::CONSUMER_CREDIT_BYTES;
 use crate::protocol::{Attach, ConsumerEvent, ConsumerKey, InitialCredit, Item, ToLeader};

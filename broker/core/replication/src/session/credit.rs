@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_queue::{ConsumerSlot, Link, Waiter};
 use rustc_hash::{FxHashMap, FxHashSet};
 

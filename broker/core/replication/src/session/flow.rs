@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 
 use super::GroupSession;
 

@@ -41,10 +41,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crate::{QueueReply, Reply};
-use leveret_cluster::{GroupId, Notify};
+use leveret_bytes::{GroupId, NodeId, QueueId};
+use leveret_cluster::Notify;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, EntryBuilder, Limiter, MemberLink,
-    QueueId, Seq, SettleRange, Tags,
+    ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, EntryBuilder, Limiter, MemberLink, Seq,
+    SettleRange, Tags,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -83,9 +85,9 @@ enum Origin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leader {
     /// The leader's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// The Raft term.
-    pub term: u64,
+    pub term: LastingTerm,
     /// The era, which rises whenever the node resets its leader state, even within a term.
     pub era: u64,
 }

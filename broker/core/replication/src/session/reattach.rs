@@ -2,6 +2,8 @@
 
 use std::num::NonZeroU64;
 
+use leveret_bytes::NodeId;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_queue::{Seq, Settle};
 use parking_lot::MutexGuard;
 use rustc_hash::FxHashSet;
@@ -41,17 +43,17 @@ impl GroupSession {
 
     /// Accepts a leader of any term again, if the last one was an earlier process of `node`. That
     /// process or the new one may run on an older copy, whose terms are not the group's.
-    pub fn node_restarted(&self, node: u64) {
+    pub fn node_restarted(&self, node: NodeId) {
         let inner = &mut *self.inner.lock();
         if let (None, Some(last)) = (inner.leader, &mut inner.last_leader)
             && last.node == node
         {
-            last.term = 0;
+            last.term = LastingTerm(0);
         }
     }
 
     /// Clears the leader if it is on `node`. Returns whether it was.
-    pub fn clear_leader_on(&self, node: u64) -> bool {
+    pub fn clear_leader_on(&self, node: NodeId) -> bool {
         let mut inner = self.inner.lock();
         inner.announced.take_if(|leader| leader.node == node);
         let has_led = inner.leader.is_some_and(|leader| leader.node == node);

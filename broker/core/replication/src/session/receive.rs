@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::QueueReply;
+use leveret_bytes::QueueId;
 use leveret_cluster::Notify;
-use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq, SettleCause};
+use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, Seq, SettleCause};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_queue::{ConsumerSlot, QueueId};
+use leveret_bytes::QueueId;
+use leveret_queue::ConsumerSlot;
 
 use super::GroupSession;
 use crate::protocol::ToLeader;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use crate::reply::Reply;
 use bytes::Bytes;
-use leveret_cluster::{GroupId, Notify};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::Notify;
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{
-    ConsumerSlot, Delivery, EntryBuf, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle,
-    SettleCause, SettleRange, SettledRange, UnackedRange, Waiter,
+    ConsumerSlot, Delivery, EntryBuf, EntryBuilder, Limiter, PLACES_MAX, Seq, Settle, SettleCause,
+    SettleRange, SettledRange, UnackedRange, Waiter,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;

@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use leveret_queue::{ConsumerSlot, ConsumerSpec, MemberLink, QueueId, Seq, Start, StreamQuery};
+use leveret_bytes::QueueId;
+use leveret_queue::{ConsumerSlot, ConsumerSpec, MemberLink, Seq, Start, StreamQuery};
 
 use super::GroupSession;
 use crate::protocol::ToLeader;

@@ -13,11 +13,11 @@ use super::*;
 use crate::protocol::{FromLeader, InitialCredit, Item};
 
 const LEADER: Leader = Leader {
-    node: 1,
-    term: 3,
+    node: NodeId(1),
+    term: LastingTerm(3),
     era: 1,
 };
-const QUEUE: QueueId = 7;
+const QUEUE: QueueId = QueueId(7);
 
 /// A connection that always has credit, and discards its deliveries.
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl Transport for Sent {
         true
     }
 
-    fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
+    fn lease_period(&self, _: NodeId) -> Option<LeasePeriod> {
         *self.period.lock()
     }
 
@@ -134,8 +134,11 @@ impl Sent {
 /// A session without a leader, and its transport.
 fn without_leader() -> (GroupSession, Arc<Sent>) {
     let sent = Arc::new(Sent::default());
-    let me = SessionId { node: 2, boot: 1 };
-    (GroupSession::new(me, 256, sent.clone()), sent)
+    let me = SessionId {
+        node: NodeId(2),
+        boot: 1,
+    };
+    (GroupSession::new(me, GroupId(256), sent.clone()), sent)
 }
 
 fn with_leader() -> (GroupSession, Arc<Sent>) {
@@ -154,7 +157,7 @@ fn reconnect(session: &GroupSession) {
 #[test]
 fn losing_a_node_clears_the_leader_only_if_it_led() {
     let (session, _) = with_leader();
-    assert!(!session.clear_leader_on(LEADER.node + 1));
+    assert!(!session.clear_leader_on(NodeId(LEADER.node.0 + 1)));
     assert_eq!(session.leader(), Some(LEADER));
     assert!(session.clear_leader_on(LEADER.node));
     assert_eq!(session.leader(), None);
@@ -343,8 +346,8 @@ fn abandoned_batch_is_resent_unless_its_publisher_is_named() {
 fn stale_leader_is_ignored() {
     let (session, _) = with_leader();
     let next = Leader {
-        node: 3,
-        term: LEADER.term + 1,
+        node: NodeId(3),
+        term: LastingTerm(LEADER.term.0 + 1),
         era: 1,
     };
     session.set_leader(Some(next));
@@ -613,7 +616,7 @@ impl Transport for Busy {
         self.send(to, group, from, msg);
     }
 
-    fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
+    fn lease_period(&self, _: NodeId) -> Option<LeasePeriod> {
         None
     }
 
@@ -630,8 +633,11 @@ impl Transport for Busy {
 #[test]
 fn sending_thread_hands_over_after_its_limit() {
     let busy = Arc::new(Busy::default());
-    let me = SessionId { node: 2, boot: 1 };
-    let session = Arc::new(GroupSession::new(me, 256, busy.clone()));
+    let me = SessionId {
+        node: NodeId(2),
+        boot: 1,
+    };
+    let session = Arc::new(GroupSession::new(me, GroupId(256), busy.clone()));
     session.set_leader(Some(LEADER));
     let set = busy.session.set(Arc::downgrade(&session));
     set.expect("the only one");
@@ -683,8 +689,8 @@ fn deliveries_are_marked_if_the_lease_expires_before_the_next_leader() {
         delivers(&session, slot, (1, 11), 10);
         begin_period(&sent, change_ms);
         session.set_leader(Some(Leader {
-            node: 3,
-            term: 4,
+            node: NodeId(3),
+            term: LastingTerm(4),
             era: 1,
         }));
         assert_eq!(link.marks.load(Ordering::Relaxed), marks);

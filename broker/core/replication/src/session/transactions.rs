@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::{GroupId, Notify};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::Notify;
 use leveret_queue::transaction::{Failure, TransactionId};
-use leveret_queue::{QueueId, SettleCause, SettleRange, UnackedRange};
+use leveret_queue::{SettleCause, SettleRange, UnackedRange};
 
 use super::GroupSession;
 use super::forwarding::queues_of;

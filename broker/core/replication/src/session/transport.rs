@@ -1,6 +1,6 @@
 //! The interface through which a session reaches its node and its leader.
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_queue::Waiter;
 
 #[cfg(doc)]
@@ -21,7 +21,7 @@ pub trait Transport: Send + Sync {
     fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader);
     /// The latest period of the delivery lease for the groups that a node leads. `None` if the
     /// transport has no leases. Called with the session's lock held.
-    fn lease_period(&self, node: u64) -> Option<LeasePeriod>;
+    fn lease_period(&self, node: NodeId) -> Option<LeasePeriod>;
     /// The clock of [`Transport::lease_period`].
     fn now_ms(&self) -> u64;
     /// The table of moved queues that the node's sessions share.

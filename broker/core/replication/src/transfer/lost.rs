@@ -11,8 +11,8 @@ use std::ops::Range;
 use bytes::{BufMut, BytesMut};
 use leveret_body_store::damage::Unreadable;
 use leveret_body_store::live::Reference;
-use leveret_bytes::{ByteReader, Invalid};
-use leveret_queue::{QueueId, QueueState, Seq};
+use leveret_bytes::{ByteReader, Invalid, QueueId};
+use leveret_queue::{QueueState, Seq};
 
 /// Limit on the messages of one chunk.
 const CHUNK_MESSAGES_MAX: usize = 4096;
@@ -77,7 +77,7 @@ impl Lost {
             let Some((queue, seqs)) = self.ranges.front_mut() else {
                 break;
             };
-            out.put_u64_le(*queue);
+            out.put_u64_le(queue.0);
             out.put_u64_le(seqs.start);
             seqs.start += 1;
             if seqs.is_empty() {
@@ -93,7 +93,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(u32, Vec<Reference>), Invalid> {
     let mut input = ByteReader::new(bytes);
     let (bytes_max, mut references) = (input.u32()?, Vec::new());
     while !input.is_empty() {
-        references.push((input.u64()?, input.u64()?));
+        references.push((QueueId(input.u64()?), input.u64()?));
     }
     Ok((bytes_max, references))
 }

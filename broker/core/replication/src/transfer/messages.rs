@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use leveret_body_store::live::{LiveMessages, Reference, Source};
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_cluster::raft::snapshot::CHUNK_BYTES_MAX;
-use leveret_queue::{EntryBuilder, Message, QueueId, QueueState, Replica};
-use leveret_storage::{Journal, Location};
+use leveret_queue::{EntryBuilder, Message, QueueState, Replica};
+use leveret_storage::Journal;
 use rustc_hash::FxHashMap;
 
 use super::lost::{Lost, LostBySegment};

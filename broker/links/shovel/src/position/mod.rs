@@ -55,7 +55,7 @@ pub(crate) struct Position {
     pub source: String,
     /// The id of a local stream, which changes when the stream is declared again. A backup
     /// omits it.
-    pub stream_id: Option<u64>,
+    pub stream_id: Option<leveret_bytes::QueueId>,
     /// When the shovel first started, in seconds since 1970. It is the position until an offset is
     /// known, which a remote stream reveals only with a message.
     pub since_s: u64,

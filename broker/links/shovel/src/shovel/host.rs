@@ -1,5 +1,6 @@
 //! The interface through which a shovel reaches its broker.
 
+use leveret_bytes::QueueId;
 use tokio::io::DuplexStream;
 
 /// The broker that shovels run in.
@@ -17,7 +18,7 @@ pub trait Host: Send + Sync + 'static {
         true
     }
     /// The id of a local queue, if it is a stream.
-    fn stream_id(&self, _vhost: &str, _queue: &str) -> Option<u64> {
+    fn stream_id(&self, _vhost: &str, _queue: &str) -> Option<QueueId> {
         None
     }
     /// The offset after the last committed message of the local stream with this id, or 0 if it is
@@ -25,7 +26,7 @@ pub trait Host: Send + Sync + 'static {
     ///
     /// # Errors
     /// The stream was deleted, or has no leader.
-    fn stream_end(&self, _id: u64) -> Result<Option<i64>, String> {
+    fn stream_end(&self, _id: QueueId) -> Result<Option<i64>, String> {
         Ok(None)
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+use leveret_bytes::QueueId;
 use rustc_hash::FxHashSet;
 
 use super::log::{KeyLog, Seen};
@@ -13,7 +14,7 @@ use super::{DUPLICATES, EVICTED, Key, KeyStats, Scope, SeenKeys};
 use crate::entry::keys::KeyRecord;
 use crate::memory::{Area, Charge};
 use crate::tenant::{Budget, TenantCharge};
-use crate::{QueueId, Seq, Store};
+use crate::{Seq, Store};
 
 /// The size to which a set may grow although the node's keys use all the memory that they may.
 const KEYS_WHEN_FULL: u32 = 256;

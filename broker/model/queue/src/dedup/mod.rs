@@ -16,9 +16,10 @@ mod tests;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_bytes::QueueId;
+
 pub(crate) use self::index::QueueKeys;
 pub use self::seen::SeenKeys;
-use crate::QueueId;
 
 /// The bytes that one [`KeyCheck`] takes in an entry.
 pub const CHECK_BYTES: usize = crate::entry::keys::RECORD_BYTES;

@@ -4,9 +4,11 @@
 //! first word is the message's number in the task. The second is 0 or a *floor*: the queue keeps
 //! only the latest floor, and drops every number below it. Needs cluster version 8.
 
+use leveret_bytes::QueueId;
+
 use super::{Key, KeyCheck, Scope};
+use crate::EntryBuilder;
 use crate::transaction::OutboxPosition;
-use crate::{EntryBuilder, QueueId};
 
 /// The bits of a scope below its kind. They hold the id of the task.
 const TASK_BITS: u32 = 61;

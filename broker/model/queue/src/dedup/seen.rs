@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, QueueId};
 
 use super::log::{KeyLog, Seen};
 use super::{Key, Scope};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::tracking::PUBLISHES;
 use crate::entry::{EntryError, EntryReader, Op};
-use crate::{QueueId, QueueState, RunSet, Seq};
+use crate::{QueueState, RunSet, Seq};
 
 /// The encoded sizes of a set's header and of a key.
 const SET_BYTES: usize = 20;
@@ -194,7 +194,7 @@ impl SeenKeys {
     /// Passes the state to a replica's digest. Without keys it adds nothing.
     pub(crate) fn digest_words(&self, mut put: impl FnMut(u64)) {
         for ((queue, scope), log) in &self.sets {
-            let head = [*queue, scope.0, log.len() as u64];
+            let head = [queue.0, scope.0, log.len() as u64];
             let words = head.into_iter().chain(log.iter().flat_map(Seen::words));
             words.for_each(&mut put);
         }
@@ -226,7 +226,7 @@ impl SeenKeys {
     pub(crate) fn decode(c: &mut ByteReader<'_>) -> Result<SeenKeys, EntryError> {
         let mut keys = SeenKeys::default();
         while !c.is_empty() {
-            let id = (c.u64()?, Scope(c.u64()?));
+            let id = (QueueId(c.u64()?), Scope(c.u64()?));
             let mut log = KeyLog::default();
             for _ in 0..c.count(KEY_BYTES)? {
                 let (seq, expires_ms) = (c.u64()?, c.u64()?);

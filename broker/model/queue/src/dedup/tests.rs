@@ -2,19 +2,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location, NodeId, QueueId};
 
 use super::log::{KeyLog, Seen};
 use super::{Key, KeyCheck, Scope, SeenKeys};
 use crate::checkpoint;
 use crate::entry::EntryReader;
 use crate::{
-    BatchBuilder, Budgets, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine,
-    Message, NewMessage, NoStore, Overflow, PartOutcome, QueueId, Replica, Seq, SessionId,
-    Settings, Store, StoreError, Stored, Tenant,
+    BatchBuilder, Budgets, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Machine, Message,
+    NewMessage, NoStore, Overflow, PartOutcome, Replica, Seq, SessionId, Settings, Store,
+    StoreError, Stored, Tenant,
 };
 
 const NOW_MS: u64 = 1_000_000;
-const QUEUE: QueueId = 7;
+const QUEUE: QueueId = QueueId(7);
 const EXCHANGE: Scope = Scope(3);
 
 fn durable() -> Settings {
@@ -84,7 +85,7 @@ struct Standalone {
 
 impl Standalone {
     fn new(settings: Settings) -> Standalone {
-        let mut machine = Machine::new(1);
+        let mut machine = Machine::new(GroupId(1));
         machine.create(QUEUE, settings, NOW_MS);
         Standalone {
             machine,
@@ -398,14 +399,14 @@ struct Leader {
 impl Leader {
     fn new(replica: &Replica) -> Leader {
         let queues = [(QUEUE, durable())];
-        let mut machine = Machine::lead(256, replica, queues, Location::START, NOW_MS);
+        let mut machine = Machine::lead(GroupId(256), replica, queues, Location::ZERO, NOW_MS);
         let mut effects = Effects::default();
         machine.go(NOW_MS, &NoStore, &mut effects);
         Leader { machine, effects }
     }
 
     /// The proposal for a batch of the session of `node`, sent in its encoded form.
-    fn propose(&mut self, node: u64, number: u64, checks: &[KeyCheck]) -> Bytes {
+    fn propose(&mut self, node: NodeId, number: u64, checks: &[KeyCheck]) -> Bytes {
         let sent = entry_of(checks).finish(None).to_vec();
         let mut entry = EntryBuilder::reopen(sent).unwrap();
         (self.machine).admit(&mut entry, NOW_MS, &NoStore, &mut self.effects);
@@ -419,7 +420,7 @@ impl Leader {
     /// Applies a proposal, and returns the outcome of its session's part.
     fn commit(&mut self, replica: &mut Replica, proposal: &Bytes) -> PartOutcome {
         let at = Location(64);
-        let applied = replica.apply(proposal, at, Location::START).unwrap();
+        let applied = replica.apply(proposal, at, Location::ZERO).unwrap();
         let done = (self.machine).apply_batch(&applied, at, NOW_MS, &NoStore, &mut self.effects);
         done.unwrap();
         applied.parts.last().unwrap().1
@@ -438,16 +439,20 @@ fn replica_has_the_leaders_keys_and_passes_them_on_in_a_snapshot() {
     let mut leader = Leader::new(&replica);
     let cached = |key| check(EXCHANGE, key, 2, None);
     let short = check(Scope::MESSAGE_ID, 9, 1000, Some(1));
-    let first = leader.propose(1, 1, &[queued(1), queued(2), short, id(1), cached(1)]);
+    let first = leader.propose(
+        NodeId(1),
+        1,
+        &[queued(1), queued(2), short, id(1), cached(1)],
+    );
     // The original is in flight while another node resends it.
-    let second = leader.propose(2, 1, &[id(1), cached(2), cached(3)]);
+    let second = leader.propose(NodeId(2), 1, &[id(1), cached(2), cached(3)]);
     for proposal in [first, second] {
         assert_eq!(leader.commit(&mut replica, &proposal), PartOutcome::Applied);
     }
     let got = (leader.machine).get(QUEUE, None, NOW_MS, &NoStore, &mut leader.effects);
     assert_eq!(got.unwrap().seq, 1);
     (leader.machine).sweep_keys(&|_| false, NOW_MS + 1, &mut leader.effects);
-    let third = leader.propose(1, 2, &[id(1)]);
+    let third = leader.propose(NodeId(1), 2, &[id(1)]);
     assert_eq!(leader.commit(&mut replica, &third), PartOutcome::Applied);
     let keys = leader.machine.seen_keys();
     assert_eq!(keys.count(), 4);
@@ -456,7 +461,11 @@ fn replica_has_the_leaders_keys_and_passes_them_on_in_a_snapshot() {
     let mut copy = Replica::decode(&replica.encode()).unwrap();
     assert_eq!(copy.digest(), replica.digest());
     let mut next = Leader::new(&copy);
-    let resent = next.propose(3, 1, &[id(1), queued(2), cached(3), queued(1), cached(1)]);
+    let resent = next.propose(
+        NodeId(3),
+        1,
+        &[id(1), queued(2), cached(3), queued(1), cached(1)],
+    );
     next.commit(&mut copy, &resent);
     let messages = |replica: &Replica| replica.queue(QUEUE).unwrap().messages();
     assert_eq!(messages(&copy), messages(&replica) + 2);
@@ -469,13 +478,13 @@ fn replica_has_the_leaders_keys_and_passes_them_on_in_a_snapshot() {
 fn duplicate_does_not_commit_if_raft_dropped_its_original() {
     let mut replica = replica();
     let mut leader = Leader::new(&replica);
-    let _dropped = leader.propose(1, 1, &[id(1)]);
-    let duplicate = leader.propose(2, 1, &[id(1)]);
+    let _dropped = leader.propose(NodeId(1), 1, &[id(1)]);
+    let duplicate = leader.propose(NodeId(2), 1, &[id(1)]);
     let outcome = leader.commit(&mut replica, &duplicate);
     assert_eq!(outcome, PartOutcome::Gap { last: 0 });
 
     let mut leader = Leader::new(&replica);
-    let resent = leader.propose(2, 1, &[id(1)]);
+    let resent = leader.propose(NodeId(2), 1, &[id(1)]);
     assert_eq!(leader.commit(&mut replica, &resent), PartOutcome::Applied);
     assert_eq!(replica.queue(QUEUE).unwrap().messages(), 1);
 }

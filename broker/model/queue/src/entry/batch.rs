@@ -38,10 +38,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{Location, NodeId, QueueId};
 
 use super::chunk::LastChunk;
 use super::{EntryBuf, EntryError, EntryReader, Op, u32_at, u64_at};
-use crate::{Location, QueueId, Seq, Stored};
+use crate::{Seq, Stored};
 
 /// First byte of a batch.
 pub(crate) const KIND_BATCH: u8 = 1;
@@ -66,20 +67,23 @@ const WHAT_RECORDS: u8 = 8;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionId {
     /// The node.
-    pub node: u64,
+    pub node: NodeId,
     /// The boot number of the node's process.
     pub boot: u64,
 }
 
 impl SessionId {
     /// The leader's own parts: not numbered, always applied.
-    pub const LEADER: SessionId = SessionId { node: 0, boot: 0 };
+    pub const LEADER: SessionId = SessionId {
+        node: NodeId(0),
+        boot: 0,
+    };
 
     /// A session that no node has. The entry that replaces a lost one starts by forgetting it. That
     /// entry may then begin it with the number of later parts that have duplicates: their originals
     /// may be lost, so a replica applies so many such parts unchecked.
     pub const FILLER: SessionId = SessionId {
-        node: u64::MAX,
+        node: NodeId::MAX,
         boot: u64::MAX,
     };
 }
@@ -183,7 +187,7 @@ impl BatchBuilder {
     fn add(&mut self, session: SessionId, number: u64, what: u8, argument: u8, entry: &[u8]) {
         debug_assert!(entry.len().is_multiple_of(8), "entries are padded");
         self.buf.reserve(PART_HEADER + entry.len());
-        for word in [session.node, session.boot, number] {
+        for word in [session.node.0, session.boot, number] {
             self.buf.extend_from_slice(&word.to_le_bytes());
         }
         self.buf
@@ -230,23 +234,23 @@ impl BatchBuilder {
 
     /// Adds a part that creates a queue.
     pub fn create(&mut self, queue: QueueId, max_priority: u8) {
-        self.add(SessionId::LEADER, queue, WHAT_CREATE, max_priority, &[]);
+        self.add(SessionId::LEADER, queue.0, WHAT_CREATE, max_priority, &[]);
     }
 
     /// Adds a part that removes a queue.
     pub fn remove(&mut self, queue: QueueId) {
-        self.add(SessionId::LEADER, queue, WHAT_REMOVE, 0, &[]);
+        self.add(SessionId::LEADER, queue.0, WHAT_REMOVE, 0, &[]);
     }
 
     /// Records that a queue has had a consumer.
     pub fn used(&mut self, queue: QueueId) {
-        self.add(SessionId::LEADER, queue, WHAT_USED, 0, &[]);
+        self.add(SessionId::LEADER, queue.0, WHAT_USED, 0, &[]);
     }
 
     /// Marks a queue for deletion.
     pub fn leaving(&mut self, queue: QueueId, is_conditional: bool) {
         let argument = u8::from(is_conditional);
-        self.add(SessionId::LEADER, queue, WHAT_LEAVING, argument, &[]);
+        self.add(SessionId::LEADER, queue.0, WHAT_LEAVING, argument, &[]);
     }
 
     /// Adds a part that resumes a session after `number` if the group does not know it.
@@ -307,13 +311,13 @@ impl PartHeader {
         match self.what {
             WHAT_FORGET => Part::Forget(self.session),
             WHAT_CREATE => Part::Create {
-                queue: self.number,
+                queue: QueueId(self.number),
                 max_priority: self.argument,
             },
-            WHAT_REMOVE => Part::Remove(self.number),
-            WHAT_USED => Part::Used(self.number),
+            WHAT_REMOVE => Part::Remove(QueueId(self.number)),
+            WHAT_USED => Part::Used(QueueId(self.number)),
             WHAT_LEAVING => Part::Leaving {
-                queue: self.number,
+                queue: QueueId(self.number),
                 is_conditional: self.argument == 1,
             },
             WHAT_BEGIN => Part::Begin {
@@ -366,7 +370,7 @@ impl<'a> Headers<'a> {
         let head = self.bytes.get(self.at..)?.get(..PART_HEADER)?;
         let header = PartHeader {
             session: SessionId {
-                node: u64_at(head, 0)?,
+                node: NodeId(u64_at(head, 0)?),
                 boot: u64_at(head, 8)?,
             },
             number: u64_at(head, 16)?,

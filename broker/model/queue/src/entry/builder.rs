@@ -12,6 +12,7 @@ pub(crate) mod tracking;
 
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
@@ -26,7 +27,7 @@ use super::{
 };
 use crate::amendment::Amendment;
 use crate::dedup::{KeyCheck, Scope};
-use crate::{QueueId, Seq, ttl};
+use crate::{Seq, ttl};
 
 /// A message to be enqueued, borrowed from the publisher's buffers.
 #[derive(Clone, Copy, Debug)]
@@ -542,7 +543,7 @@ impl EntryBuilder {
             let mut queue = slot.queue;
             if slot.has_default_priority {
                 self.buf[1] |= super::HAS_MARKS;
-                queue |= super::DEFAULT_PRIORITY_MARK;
+                queue.0 |= super::DEFAULT_PRIORITY_MARK;
             }
             self.buf.extend_from_slice(&queue.to_le_bytes());
             self.buf.extend_from_slice(&slot.seq_first.to_le_bytes());

@@ -72,6 +72,8 @@ fn find_in_ops(bytes: &[u8], mut at: usize, found: &mut dyn FnMut(Range<usize>))
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::QueueId;
+
     use super::*;
     use crate::entry::BatchBuilder;
     use crate::{NewMessage, SessionId};
@@ -98,12 +100,12 @@ mod tests {
             time_ms: 1,
         };
         let (mut entry, mut batch) = (EntryBuilder::default(), BatchBuilder::default());
-        entry.enqueue_copy(|entry| entry.enqueue(&[1], &message, true));
+        entry.enqueue_copy(|entry| entry.enqueue(&[QueueId(1)], &message, true));
         let op = HEADER..entry.len();
-        entry.enqueue(&[1], &message, true);
-        entry.enqueue_copy(|entry| entry.enqueue(&[1, 2], &message, true));
+        entry.enqueue(&[QueueId(1)], &message, true);
+        entry.enqueue_copy(|entry| entry.enqueue(&[1, 2].map(QueueId), &message, true));
         let entry = entry.finish(None);
-        batch.create(1, 0);
+        batch.create(QueueId(1), 0);
         batch.entry(SessionId::FILLER, 1, &entry);
         let (batch, content) = (batch.finish(None), [&b"ek\0\0"[..], &[7; 300]].concat());
         assert_eq!(contents(&entry[op]), [&content]);

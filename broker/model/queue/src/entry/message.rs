@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
+use leveret_bytes::QueueId;
 
 use super::chunk::view::Views;
 use super::{
@@ -486,7 +487,7 @@ impl Message {
     }
 
     /// The queues that its op names.
-    pub(crate) fn queues(&self) -> impl Iterator<Item = crate::QueueId> {
+    pub(crate) fn queues(&self) -> impl Iterator<Item = QueueId> {
         let reader = super::EntryReader::new(&self.entry).ok();
         (0..self.slots()).filter_map(move |at| {
             let slot = u16_at(self.head(), MESSAGE_HEADER + 2 * at)?;

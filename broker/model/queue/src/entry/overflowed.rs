@@ -5,12 +5,13 @@
 //! The queue table and the message are complete. Recovery enqueues the message again, and all other
 //! readers skip the entry.
 
+use leveret_bytes::QueueId;
+
 use super::keys::RECORD_BYTES;
 use super::{
     EntryBuf, HEADER, KIND_ENQUEUE, MESSAGE_HEADER, Message, TABLE_ITEM, VERSION, u16_at, u32_at,
     u64_at,
 };
-use crate::QueueId;
 
 /// The content of an entry whose count of queues overflowed.
 #[derive(Debug)]
@@ -48,7 +49,10 @@ impl Overflowed {
         let items = table.as_chunks::<TABLE_ITEM>().0.iter();
         Some(Overflowed {
             message: Message::in_buffer(&EntryBuf::owned(op, None), 0..length)?,
-            queues: items.filter_map(|item| u64_at(item, 0)).collect(),
+            queues: items
+                .filter_map(|item| u64_at(item, 0))
+                .map(QueueId)
+                .collect(),
         })
     }
 }

@@ -3,6 +3,8 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
+
 use super::chunk::{self, LastChunk};
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
@@ -13,7 +15,7 @@ use super::{
 };
 use crate::amendment::Amendment;
 use crate::dedup::Scope;
-use crate::{QueueId, Seq, ttl};
+use crate::{Seq, ttl};
 
 /// A settled range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -410,7 +412,12 @@ impl<'a> EntryReader<'a> {
             .as_chunks::<TABLE_ITEM>()
             .0
             .iter()
-            .map(move |c| (u64_at(c, 0).unwrap_or(0) & !mark, u64_at(c, 8).unwrap_or(0)))
+            .map(move |c| {
+                (
+                    QueueId(u64_at(c, 0).unwrap_or(0) & !mark),
+                    u64_at(c, 8).unwrap_or(0),
+                )
+            })
     }
 
     /// The bit of the table's queue ids that is a mark, or 0.
@@ -440,7 +447,7 @@ impl<'a> EntryReader<'a> {
             .0
             .iter()
             .filter_map(|item| u64_at(item, 0));
-        let mut marked = Vec::from_iter(ids.filter_map(|id| id.checked_sub(mark)));
+        let mut marked = Vec::from_iter(ids.filter_map(|id| id.checked_sub(mark).map(QueueId)));
         marked.sort_unstable();
         marked
     }
@@ -448,7 +455,9 @@ impl<'a> EntryReader<'a> {
     /// The queue of a slot.
     pub fn queue(&self, slot: u16) -> Option<QueueId> {
         let table = self.entry.get(self.table..self.keys_at())?;
-        Some(u64_at(table, usize::from(slot) * TABLE_ITEM)? & !self.mark())
+        Some(QueueId(
+            u64_at(table, usize::from(slot) * TABLE_ITEM)? & !self.mark(),
+        ))
     }
 
     /// The slot of a queue.

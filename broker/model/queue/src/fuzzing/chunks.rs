@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_amqp10_codec::restore_verbatim;
+use leveret_bytes::QueueId;
 use leveret_stream_codec::{Compression, Entry, NewChunk, Published, SubEntryBatch};
 
 use crate::entry::chunk::{LastChunk, read_chunks};
@@ -23,11 +24,11 @@ pub fn samples() -> Vec<Vec<u8>> {
             entry: Entry::Batch(batch),
         });
         let mut published = EntryBuilder::default();
-        published.enqueue_chunk(1, b"events", &chunk, 1_000);
+        published.enqueue_chunk(QueueId(1), b"events", &chunk, 1_000);
         published.slots[0].seq_first = 1;
         let (published, mut relocated) = (published.finish(None), EntryBuilder::default());
         for (seq, view) in (1..).zip(views(&published)).skip(2) {
-            relocated.relocated(&[(1, seq)], &view);
+            relocated.relocated(&[(QueueId(1), seq)], &view);
         }
         [published.to_vec(), relocated.finish(None).to_vec()]
     });
@@ -84,7 +85,7 @@ pub(super) fn check_entry(entry: &Arc<EntryBuf>) {
     }
     let (before, mut again) = (views(entry), EntryBuilder::default());
     for (seq, view) in (1..).zip(&before) {
-        again.relocated(&[(1, seq)], view);
+        again.relocated(&[(QueueId(1), seq)], view);
     }
     let again = again.finish(None);
     let summary = |view: &Message| (view.stored_size(), view.time_ms(), view.encoded_len());

@@ -14,10 +14,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, GroupId, Location, QueueId};
 
 use crate::entry::SettledRange;
-use crate::{DeadReason, EntryError, Location, QueueId, Run, RunSet, Seq, TargetFilter};
+use crate::{DeadReason, EntryError, Run, RunSet, Seq, TargetFilter};
 
 /// The most ranges in one record. Each takes up to 15 bytes.
 const RECORD_RANGES: usize = 4096;
@@ -32,7 +32,7 @@ pub enum Obstacle {
     /// Routing it takes too much work.
     OverBudget,
     /// This group has no leader or commits nothing.
-    Unavailable(u32),
+    Unavailable(GroupId),
     /// The node lacks disk space or a metadata lease.
     Node,
     /// Its queue has so many different obstacles that it does not record this one.
@@ -49,9 +49,9 @@ impl Obstacle {
     fn numbers(self) -> [u64; 2] {
         match self {
             Obstacle::Unroutable => [1, 0],
-            Obstacle::Refused(queue) => [2, queue],
+            Obstacle::Refused(queue) => [2, queue.0],
             Obstacle::OverBudget => [3, 0],
-            Obstacle::Unavailable(group) => [4, group.into()],
+            Obstacle::Unavailable(group) => [4, group.0.into()],
             Obstacle::Node => [5, 0],
             Obstacle::Various => [6, 0],
         }
@@ -62,9 +62,9 @@ impl Obstacle {
         let id: u64 = body.varint()?;
         Ok(match (kind, u32::try_from(id)) {
             (1, Ok(0)) => Obstacle::Unroutable,
-            (2, _) => Obstacle::Refused(id),
+            (2, _) => Obstacle::Refused(QueueId(id)),
             (3, Ok(0)) => Obstacle::OverBudget,
-            (4, Ok(group)) => Obstacle::Unavailable(group),
+            (4, Ok(group)) => Obstacle::Unavailable(GroupId(group)),
             (5, Ok(0)) => Obstacle::Node,
             (6, Ok(0)) => Obstacle::Various,
             _ => return body.malformed(),
@@ -112,7 +112,7 @@ impl LetterState {
         .into_iter()
         .chain(self.obstacles.iter().flat_map(|each| each.numbers()))
         .chain([progress.done.len() as u64])
-        .chain(progress.done.iter().copied())
+        .chain(progress.done.iter().map(|queue| queue.0))
     }
 
     fn read(body: &mut ByteReader<'_>) -> Result<LetterState, EntryError> {
@@ -122,7 +122,7 @@ impl LetterState {
         // The end of the input bounds both lists.
         let obstacles = (0..body.varint::<u32>()?).map(|_| Obstacle::read(body));
         let obstacles: Vec<Obstacle> = obstacles.collect::<Result<_, _>>()?;
-        let done = (0..body.varint::<u32>()?).map(|_| body.varint());
+        let done = (0..body.varint::<u32>()?).map(|_| body.varint().map(QueueId));
         let done: Vec<QueueId> = done.collect::<Result<_, _>>()?;
         let (Some(reason), Some(lacking), 0..8) = (reason, lacking, flags) else {
             return body.malformed();
@@ -219,7 +219,7 @@ impl LoggedLines {
         let state = LetterState::read(body)?;
         self.remove(seq, 1, size);
         let line = self.0.entry(Arc::new(state)).or_default();
-        line.seqs.insert(seq, Location::START);
+        line.seqs.insert(seq, Location::ZERO);
         line.size = line.size.plus(size);
         Ok(())
     }
@@ -257,7 +257,7 @@ impl LoggedLines {
                 Some(end) if count > 0 => end,
                 _ => return body.malformed(),
             };
-            let run = Run::single(first, Location::START);
+            let run = Run::single(first, Location::ZERO);
             seqs.push_run(Run { count, ..run });
         }
         let line = self.0.entry(Arc::new(state)).or_default();

@@ -12,7 +12,7 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, QueueId};
 
 pub(crate) use self::bounds::{Gap, StoredBounds};
 pub(crate) use self::delivered::{Delivered, SeqSet};
@@ -22,7 +22,7 @@ use crate::activity::WaitTimes;
 use crate::overhead::OverheadCount;
 use crate::streams::tracking::SharedTracking;
 use crate::transaction::{HeldSettles, TransactionId};
-use crate::{Counters, EntryError, QueueId, Seq};
+use crate::{Counters, EntryError, Seq};
 
 /// The most requeued messages, keys or consumers whose order a handover keeps.
 pub(crate) const TURNS_MAX: usize = 4096;
@@ -168,7 +168,7 @@ impl GroupNotes {
     pub(crate) fn decode(input: &mut ByteReader<'_>) -> Result<GroupNotes, EntryError> {
         let mut all = GroupNotes::default();
         while !input.is_empty() {
-            all.0.insert(input.u64()?, Notes::decode(input)?);
+            all.0.insert(QueueId(input.u64()?), Notes::decode(input)?);
         }
         Ok(all)
     }

@@ -1,8 +1,10 @@
 //! Reads the message accounts of a group, and counts refused messages.
 
+use leveret_bytes::QueueId;
+
 use super::Machine;
+use crate::EntryBuilder;
 use crate::account::{Account, Reason};
-use crate::{EntryBuilder, QueueId};
 
 impl Machine {
     /// Passes each queue's account to `visit`, and with `None` that of the deleted queues.

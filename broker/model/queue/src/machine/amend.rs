@@ -1,8 +1,10 @@
 //! The machine's calls for [amendments](crate::amendment).
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Machine};
 use crate::amendment::Amendments;
-use crate::{ConsumerSlot, QueueId, Seq, Store};
+use crate::{ConsumerSlot, Seq, Store};
 
 impl Machine {
     /// Merges annotations from [`crate::amendment::put_annotation`] into those of a message that a

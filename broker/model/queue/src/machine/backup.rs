@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Machine, Outcome};
+use crate::Seq;
 use crate::account::Reason;
 use crate::capture::QueueCapture;
 use crate::delay::RETRY_TIME;
 use crate::entry::{EntryBuilder, EntryReader, Op};
-use crate::{QueueId, Seq};
 
 /// Stream offsets are signed 64-bit integers.
 const POSITION_MAX: Seq = i64::MAX as Seq;
@@ -140,13 +142,13 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::{GroupId, Location};
+
     use super::*;
     use crate::capture::{CaptureReader, Position};
     use crate::dedup::receipt::Receipt;
     use crate::message_state::{MessageState, Standing};
-    use crate::{
-        BatchBuilder, Effects, Location, NewMessage, NoStore, Overflow, Replica, Settings,
-    };
+    use crate::{BatchBuilder, Effects, NewMessage, NoStore, Overflow, Replica, Settings};
 
     const NOW_MS: u64 = 1_000_000;
 
@@ -177,13 +179,17 @@ mod tests {
     /// Restores one message, by way of the encoding that a session sends to its leader.
     fn restore(machine: &mut Machine, position: u64, now_ms: u64) -> bool {
         let mut entry = EntryBuilder::default();
-        assert!(entry.restore(&[(1, position)], &message(&[b"m"], 0, Some(5)), false));
+        assert!(entry.restore(
+            &[(QueueId(1), position)],
+            &message(&[b"m"], 0, Some(5)),
+            false
+        ));
         let sent = entry.finish(None).to_vec();
         submit(machine, EntryBuilder::reopen(sent).unwrap(), now_ms)
     }
 
     fn ready(machine: &Machine) -> u64 {
-        machine.queue(1).unwrap().depth().ready
+        machine.queue(QueueId(1)).unwrap().depth().ready
     }
 
     #[test]
@@ -194,22 +200,22 @@ mod tests {
             expires_ms: Some(1_000_000),
             ..Settings::default()
         };
-        let mut machine = Machine::new(1);
-        machine.create(1, limited.held(), NOW_MS);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), limited.held(), NOW_MS);
         let taken = [1, 1, 3, 2, 2].map(|position| restore(&mut machine, position, NOW_MS));
         assert_eq!(taken, [true, false, false, true, false]);
         let mut publish = EntryBuilder::default();
-        publish.enqueue(&[1], &message(&[b"client"], 0, None), false);
+        publish.enqueue(&[QueueId(1)], &message(&[b"client"], 0, None), false);
         assert!(!submit(&mut machine, publish, NOW_MS));
 
         let (later_ms, mut effects) = (NOW_MS * 10, Effects::default());
-        machine.run(1, later_ms, &NoStore, &mut effects);
+        machine.run(QueueId(1), later_ms, &NoStore, &mut effects);
         machine.tick(later_ms, 10, &NoStore, &mut effects);
-        let got = machine.get(1, None, later_ms, &NoStore, &mut effects);
+        let got = machine.get(QueueId(1), None, later_ms, &NoStore, &mut effects);
         assert!(got.is_none() && effects.unused.is_empty());
         assert_eq!(ready(&machine), 2);
 
-        machine.update(1, limited, later_ms);
+        machine.update(QueueId(1), limited, later_ms);
         assert!(!restore(&mut machine, 3, later_ms));
         machine.tick(later_ms, 10, &NoStore, &mut effects);
         assert_eq!(ready(&machine), 0, "the messages expire after the release");
@@ -225,8 +231,8 @@ mod tests {
             count_deliveries: true,
             ..Settings::default()
         };
-        let mut machine = Machine::new(1);
-        machine.create(1, settings, NOW_MS);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), settings, NOW_MS);
         for (task, positions) in [(7, 1..=2), (7, 1..=2), (7, 2..=4), (7, 1..=1), (8, 1..=1)] {
             let mut entry = EntryBuilder::default();
             for position in positions {
@@ -235,10 +241,10 @@ mod tests {
                     ..MessageState::default()
                 };
                 let receipt = Receipt::Append { task, position };
-                let add_keys = |entry: &mut EntryBuilder| receipt.add_to(entry, 1, true);
+                let add_keys = |entry: &mut EntryBuilder| receipt.add_to(entry, QueueId(1), true);
                 assert!(state.restore(
                     &mut entry,
-                    &[(1, position)],
+                    &[(QueueId(1), position)],
                     &message(&[b"m"], 0, None),
                     true,
                     add_keys
@@ -247,25 +253,25 @@ mod tests {
             let sent = EntryBuilder::reopen(entry.finish(None).to_vec()).unwrap();
             assert!(submit(&mut machine, sent, NOW_MS));
         }
-        let get = || machine.get(1, None, NOW_MS, &NoStore, &mut Effects::default());
+        let get = || machine.get(QueueId(1), None, NOW_MS, &NoStore, &mut Effects::default());
         let counts = Vec::from_iter(std::iter::from_fn(get).map(|got| got.delivery_count));
         assert_eq!(counts, [1, 2, 3, 4, 1].map(Some));
     }
 
     #[test]
     fn queue_drops_a_jobs_repeated_batch_however_late_it_comes() {
-        let mut machine = Machine::new(1);
-        machine.create(1, Settings::default(), NOW_MS);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), Settings::default(), NOW_MS);
         let mut send = |cursor, seqs: std::ops::Range<Seq>| {
             let mut entry = EntryBuilder::default();
             for seq in seqs {
-                entry.enqueue(&[1], &message(&[b"m"], 0, None), false);
+                entry.enqueue(&[QueueId(1)], &message(&[b"m"], 0, None), false);
                 Receipt::Job {
                     task: 7,
                     seq,
                     cursor,
                 }
-                .add_to(&mut entry, 1, false);
+                .add_to(&mut entry, QueueId(1), false);
             }
             assert!(submit(&mut machine, entry, NOW_MS));
             ready(&machine)
@@ -278,19 +284,19 @@ mod tests {
 
     #[test]
     fn paused_queue_accepts_publishes_and_expires_nothing() {
-        let mut machine = Machine::new(1);
-        machine.create(1, Settings::default().held(), NOW_MS);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), Settings::default().held(), NOW_MS);
         assert!(restore(&mut machine, 1, NOW_MS));
         let later_ms = NOW_MS * 10;
-        machine.update(1, Settings::default().paused(), later_ms);
+        machine.update(QueueId(1), Settings::default().paused(), later_ms);
         let mut publish = EntryBuilder::default();
-        publish.enqueue(&[1], &message(&[b"dead letter"], 0, None), false);
+        publish.enqueue(&[QueueId(1)], &message(&[b"dead letter"], 0, None), false);
         assert!(submit(&mut machine, publish, later_ms));
-        machine.run(1, later_ms, &NoStore, &mut Effects::default());
+        machine.run(QueueId(1), later_ms, &NoStore, &mut Effects::default());
         assert_eq!(ready(&machine), 2);
 
-        machine.update(1, Settings::default(), later_ms);
-        machine.run(1, later_ms, &NoStore, &mut Effects::default());
+        machine.update(QueueId(1), Settings::default(), later_ms);
+        machine.run(QueueId(1), later_ms, &NoStore, &mut Effects::default());
         assert_eq!(ready(&machine), 1, "the restored message expires");
     }
 
@@ -300,11 +306,11 @@ mod tests {
             stream: true,
             ..Settings::default()
         };
-        let mut machine = Machine::new(1);
-        machine.create(1, stream.held(), NOW_MS);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), stream.held(), NOW_MS);
         let taken = [70, 70, 71, 5, 900, u64::MAX].map(|at| restore(&mut machine, at, NOW_MS));
         assert_eq!(taken, [true, false, true, false, true, false]);
-        let seqs: Vec<Seq> = read(&machine, &[1])
+        let seqs: Vec<Seq> = read(&machine, &[QueueId(1)])
             .iter()
             .map(|(_, at)| at[0].seq)
             .collect();
@@ -317,8 +323,8 @@ mod tests {
             stream: true,
             ..Settings::default()
         };
-        let mut machine = Machine::new(1);
-        machine.create(1, stream.held(), NOW_MS);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), stream.held(), NOW_MS);
         for position in [70, 71] {
             machine.number_from((1 << 40) + 1);
             assert!(restore(&mut machine, position, NOW_MS));
@@ -328,7 +334,8 @@ mod tests {
     #[test]
     fn entry_declines_a_position_that_leaves_a_gap() {
         let (mut entry, message) = (EntryBuilder::default(), message(&[b"m"], 0, None));
-        let added = [7, 8, 10, 8].map(|position| entry.restore(&[(1, position)], &message, false));
+        let added =
+            [7, 8, 10, 8].map(|position| entry.restore(&[(QueueId(1), position)], &message, false));
         assert_eq!((added, entry.ops()), ([true, true, false, false], 2));
     }
 
@@ -347,18 +354,18 @@ mod tests {
         let apply = |replica: &mut Replica, seq: Seq, settles: bool| {
             let mut entry = EntryBuilder::default();
             if settles {
-                entry.settle(1, crate::DeadReason::Expired as u8, seq, 1);
+                entry.settle(QueueId(1), crate::DeadReason::Expired as u8, seq, 1);
             } else {
-                entry.enqueue(&[1], &message(&[b"m"], 0, None), true);
+                entry.enqueue(&[QueueId(1)], &message(&[b"m"], 0, None), true);
                 entry.slots[0].seq_first = seq;
             }
             let mut batch = BatchBuilder::default();
             batch.own(entry);
-            let applied = replica.apply(&batch.finish(None), Location(seq), Location::START);
+            let applied = replica.apply(&batch.finish(None), Location(seq), Location::ZERO);
             applied.unwrap();
         };
         let mut replica = Replica::new();
-        replica.create(1, 0);
+        replica.create(QueueId(1), 0);
         for (seq, settles) in [(1, false), (2, false), (1, true)] {
             apply(&mut replica, seq, settles);
         }
@@ -367,7 +374,8 @@ mod tests {
             apply(&mut replica, seq, settles);
         }
         let capture = replica.finish_capture().unwrap();
-        let live = |of: &Replica| [1, 2, 3, 4].map(|seq| of.queue(1).unwrap().contains(seq));
+        let live =
+            |of: &Replica| [1, 2, 3, 4].map(|seq| of.queue(QueueId(1)).unwrap().contains(seq));
         assert_eq!(live(&capture), [false, true, true, true]);
         assert_eq!(live(&replica), [false, false, false, true]);
     }
@@ -379,21 +387,27 @@ mod tests {
             max_priority,
             ..Settings::default()
         };
-        let mut machine = Machine::new(1);
-        machine.create(1, settings(Some(500), 0), NOW_MS);
-        machine.create(2, settings(None, 9), NOW_MS);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), settings(Some(500), 0), NOW_MS);
+        machine.create(QueueId(2), settings(None, 9), NOW_MS);
         let mut entry = EntryBuilder::default();
-        entry.enqueue(&[1, 2], &message(&[b"a"], 0, None), false);
-        entry.enqueue(&[1, 2], &message(&[b"b"], 9, Some(900)), false);
+        entry.enqueue(&[1, 2].map(QueueId), &message(&[b"a"], 0, None), false);
+        entry.enqueue(&[1, 2].map(QueueId), &message(&[b"b"], 9, Some(900)), false);
         assert!(submit(&mut machine, entry, NOW_MS));
         let left = |at: &Position| (at.queue, at.deadline_ms.map(|ms| ms - NOW_MS));
-        let seen: Vec<(Vec<u8>, Vec<_>)> = read(&machine, &[1, 2])
+        let seen: Vec<(Vec<u8>, Vec<_>)> = read(&machine, &[1, 2].map(QueueId))
             .into_iter()
             .map(|(body, positions)| (body, positions.iter().map(left).collect()))
             .collect();
         let expected = [
-            (b"a".to_vec(), vec![(1, Some(500)), (2, None)]),
-            (b"b".to_vec(), vec![(1, Some(500)), (2, Some(900))]),
+            (
+                b"a".to_vec(),
+                vec![(QueueId(1), Some(500)), (QueueId(2), None)],
+            ),
+            (
+                b"b".to_vec(),
+                vec![(QueueId(1), Some(500)), (QueueId(2), Some(900))],
+            ),
         ];
         assert_eq!(seen, expected);
     }

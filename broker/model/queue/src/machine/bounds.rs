@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::{Location, QueueId};
+
 use super::{Effects, Machine};
+use crate::EntryBuilder;
 use crate::entry::EntryReader;
-use crate::{EntryBuilder, Location, QueueId};
 
 /// An entry whose first queue has this id withdraws all bounds of its group. No queue has it.
-const ALL_QUEUES: QueueId = 0;
+const ALL_QUEUES: QueueId = QueueId(0);
 
 /// The records of a group's delivery bounds. They are numbered from 1.
 #[derive(Debug)]

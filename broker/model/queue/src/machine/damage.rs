@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Machine};
 use crate::account::Reason;
 use crate::entry::{SETTLED_PURGED, SettledRange};
@@ -10,7 +12,7 @@ use crate::handover::letters::Size;
 use crate::overhead::FIXED_OVERHEAD_BYTES;
 use crate::queue::{Ctx, Queue};
 use crate::ready::{Hot, Refill};
-use crate::{Message, QueueId, QueueState, Run, RunSet, Seq, Store};
+use crate::{Message, QueueState, Run, RunSet, Seq, Store};
 
 /// The messages that are tracked one by one and wait to be delivered.
 fn waiting(queue: &Queue) -> impl Iterator<Item = &Hot> {
@@ -63,7 +65,7 @@ fn only_on_disk(queue: &Queue, segment: u32, seqs: &[Range<Seq>]) -> (Vec<Run>, 
 
 impl Machine {
     /// Passes each segment that holds a message to `visit`, with repeats. Segments are numbered as
-    /// by [`crate::Location::segment`].
+    /// by [`Location::segment`].
     pub fn visit_segments(&self, visit: &mut dyn FnMut(u32)) {
         for queue in self.queues.values() {
             tracked(queue).for_each(|hot| visit(hot.location.segment()));

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Machine, QueueRef};
 use crate::queue::Queue;
-use crate::{Obstacle, Progress, QueueId, Seq, Store, StuckLetters};
+use crate::{Obstacle, Progress, Seq, Store, StuckLetters};
 
 impl Machine {
     /// Takes back a dead letter that has met `obstacles`, to retry it.

@@ -1,6 +1,7 @@
 //! The queue machine's part in deduplication: finding duplicates at admission, and removing keys
 //! that have expired.
 
+use leveret_bytes::QueueId;
 use rustc_hash::FxHashSet;
 
 use super::{Effects, Lead, Machine};
@@ -10,7 +11,7 @@ use crate::entry::keys::{KeyAction, KeyRecord, NO_MESSAGE};
 use crate::entry::{EntryBuilder, Verdict};
 use crate::history::is_observed;
 use crate::queue::Queue;
-use crate::{HandOn, QueueClock, QueueId, Seq, Store};
+use crate::{HandOn, QueueClock, Seq, Store};
 
 /// The most keys that one call of [`Machine::sweep_keys`] removes or indexes.
 const SWEPT_MAX: usize = 8192;

@@ -7,10 +7,12 @@
 
 use std::collections::VecDeque;
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Lead, Machine, Outcome, QueueRef};
 use crate::account::Reason;
 use crate::queue::Queue;
-use crate::{EntryBuilder, QueueId, Store};
+use crate::{EntryBuilder, Store};
 
 /// The latest queues that were deleted without a condition.
 #[derive(Debug, Default)]

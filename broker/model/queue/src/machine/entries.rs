@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::{Location, QueueId};
+
 use super::{Effects, Lead, MOVED_AT_ONCE, Machine, Outcome};
 use crate::account::Reason;
 use crate::entry::chunk::LastChunk;
@@ -9,7 +11,7 @@ use crate::entry::{EntryBuf, EntryBuilder, EntryError, EntryReader, Offer, Op, V
 use crate::history::{Event, Offers, is_observed, report};
 use crate::queue::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{Location, Overflow, QueueId, Seq, Store};
+use crate::{Overflow, Seq, Store};
 
 impl Machine {
     /// Decides who refuses what (overflow with reject-publish), drops duplicates, and gives the entry its sequence numbers.

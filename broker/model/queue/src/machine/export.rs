@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use leveret_bytes::{Location, QueueId};
 
 use super::Machine;
 use super::recovery::snapshot_queue;
@@ -14,8 +15,7 @@ use crate::handover::GroupNotes;
 use crate::queue::Queue;
 use crate::ready::Hot;
 use crate::{
-    EntryBuilder, Location, Message, QueueId, QueueState, Run, RunSet, Seq, Store, StoreError,
-    Stored, TtlHistory,
+    EntryBuilder, Message, QueueState, Run, RunSet, Seq, Store, StoreError, Stored, TtlHistory,
 };
 
 /// Size at which an entry of copied messages is written.

@@ -2,14 +2,14 @@
 
 use std::collections::VecDeque;
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, QueueId};
 use rustc_hash::FxHashMap;
 
 use super::{Effects, Lead, Machine};
 use crate::checkpoint::Sections;
 use crate::handover::{GroupNotes, Notes, records};
 use crate::history::{Hold, report_hold};
-use crate::{ConsumerSlot, EntryBuilder, EntryError, QueueId, Replica, Store};
+use crate::{ConsumerSlot, EntryBuilder, EntryError, Replica, Store};
 
 /// A group logs the counters of at most [`COUNTED_QUEUES_MAX`] queues in this time.
 const COUNTERS_INTERVAL_MS: u64 = 50;

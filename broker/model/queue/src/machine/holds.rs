@@ -7,11 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, QueueId};
+
 use super::{Effects, Lead, Machine};
 use crate::handover::records;
 use crate::queue::{Ctx, Queue};
 use crate::transaction::{HeldSettles, TransactionId};
-use crate::{ConsumerSlot, ConsumerSpec, QueueId, Replica, Seq, Settle, SettledRange, Store};
+use crate::{ConsumerSlot, ConsumerSpec, Replica, Seq, Settle, SettledRange, Store};
 
 /// Messages that one consumer has, and that are settled in one way.
 #[derive(Debug)]
@@ -24,7 +26,7 @@ struct Share {
 
 #[derive(Debug)]
 struct Hold {
-    home: u32,
+    home: GroupId,
     state: State,
     shares: Vec<Share>,
 }
@@ -117,7 +119,7 @@ impl Machine {
     /// then call [`Machine::abort_hold`].
     pub fn hold(
         &mut self,
-        (queue, id, home): (QueueId, TransactionId, u32),
+        (queue, id, home): (QueueId, TransactionId, GroupId),
         slot: Option<ConsumerSlot>,
         (how, ranges): (Settle, &[SettledRange]),
         now_ms: u64,
@@ -191,7 +193,7 @@ impl Machine {
     }
 
     /// The holds whose outcome this leader does not know, each with its home.
-    pub fn open_holds(&self) -> impl Iterator<Item = (QueueId, TransactionId, u32)> {
+    pub fn open_holds(&self) -> impl Iterator<Item = (QueueId, TransactionId, GroupId)> {
         let open = (self.holds.0.iter()).filter(|(_, hold)| hold.state == State::Open);
         open.map(|((queue, id), hold)| (*queue, *id, hold.home))
     }

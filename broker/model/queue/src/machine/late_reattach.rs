@@ -1,7 +1,9 @@
 //! Keeps single queues waiting for the consumers of a node that may still run.
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Machine};
-use crate::{ConsumerSlot, QueueId, Store};
+use crate::{ConsumerSlot, Store};
 
 impl Machine {
     /// Exempts from the next [`Machine::go`] the queues with messages that an earlier leader may

@@ -9,17 +9,14 @@ use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::ops::Range;
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, GroupId, Location, QueueId};
 
 use super::{Effects, Lead, Machine};
 use crate::entry::{EntryError, EntryReader, Op, Part, SETTLED_PURGED, SessionId};
 use crate::handover::Notes;
 use crate::history::{Event, Hold, is_observed, report, report_hold};
 use crate::queue::{Ahead, Queue, Stream, marked};
-use crate::{
-    Applied, ConsumerSlot, Location, PartOutcome, QueueId, QueueState, Replica, Seq, Settings,
-    Store,
-};
+use crate::{Applied, ConsumerSlot, PartOutcome, QueueState, Replica, Seq, Settings, Store};
 
 impl Queue {
     /// Continues with the consumers that have reattached to a new leader.
@@ -44,7 +41,7 @@ impl Machine {
     /// levels. `end` is the journal's current end, which follows every record truncated from the
     /// group's log.
     pub fn lead(
-        group: u32,
+        group: GroupId,
         replica: &Replica,
         queues: impl IntoIterator<Item = (QueueId, Settings)>,
         end: Location,

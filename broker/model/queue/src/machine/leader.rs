@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, GetResult, Lead, MOVED_AT_ONCE, Machine};
 use crate::account::Reason;
 use crate::history::{Event, report};
-use crate::{
-    ConsumerSlot, ConsumerSpec, DeadReason, Limiter, QueueId, Seq, Standing, Store, Waiter,
-};
+use crate::{ConsumerSlot, ConsumerSpec, DeadReason, Limiter, Seq, Standing, Store, Waiter};
 
 impl Machine {
     /// basic.consume. Returns `None` on an exclusivity conflict, or if the queue is being deleted

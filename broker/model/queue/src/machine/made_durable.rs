@@ -3,10 +3,12 @@
 //! The copies are relocations, which a replay does not enqueue. They survive a restart once a
 //! checkpoint names them.
 
+use leveret_bytes::{Location, QueueId};
+
 use super::Machine;
 use super::export::{Append, in_memory, read_run};
 use crate::queue::Queue;
-use crate::{EntryBuilder, Location, QueueId, Run, Seq, Store, StoreError, Stored};
+use crate::{EntryBuilder, Run, Seq, Store, StoreError, Stored};
 
 /// The size at which a slice takes no further message.
 const SLICE_BYTES: usize = 256 << 10;

@@ -48,6 +48,7 @@ use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, BinaryHeap};
 
+use leveret_bytes::{GroupId, QueueId};
 use rustc_hash::FxHashMap;
 
 use crate::account::Tally;
@@ -59,7 +60,7 @@ use crate::handover::GroupNotes;
 use crate::history::{Hold, report_hold};
 use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, RequeueBudget, Staging};
 use crate::{
-    DeadReason, Depth, Link, Message, Progress, QueueId, QueueState, Seq, Settings, Share, Store,
+    DeadReason, Depth, Link, Message, Progress, QueueState, Seq, Settings, Share, Store,
     StoreError, Waiter,
 };
 
@@ -240,7 +241,7 @@ enum Lead {
 
 /// The queues of one group.
 pub struct Machine {
-    group: u32,
+    group: GroupId,
     lead: Lead,
     queues: crate::table::QueueTable<Box<Queue>>,
     replay: FxHashMap<QueueId, QueueState>,
@@ -277,7 +278,7 @@ impl std::fmt::Debug for Machine {
 
 impl Machine {
     /// An empty group.
-    pub fn new(group: u32) -> Self {
+    pub fn new(group: GroupId) -> Self {
         Machine {
             group,
             lead: Lead::Local,

@@ -1,12 +1,13 @@
 //! Transient messages in the pager: a message that several queues hold is written once, and stays
 //! shared when compaction moves it.
 
+use leveret_bytes::{Location, QueueId};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::Machine;
 use crate::queue::Queue;
 use crate::ready::Hot;
-use crate::{Location, Message, QueueId, QueueState, RunSet, Seq, Store};
+use crate::{Message, QueueState, RunSet, Seq, Store};
 
 /// Limits on the shared messages that are evicted in one slice: their references and their bytes.
 const SLICE_REFERENCES: usize = 16 * 1024;

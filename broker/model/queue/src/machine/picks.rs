@@ -2,11 +2,13 @@
 
 use std::ops::Range;
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Machine, QueueRef};
 use crate::account::Reason;
 use crate::listing::{Listing, Pick, State};
 use crate::queue::{Ctx, Queue};
-use crate::{ConsumerSlot, Message, QueueId, Seq, Store};
+use crate::{ConsumerSlot, Message, Seq, Store};
 
 impl QueueRef<'_> {
     /// A number above those of all its messages.

@@ -1,10 +1,12 @@
 //! Reads the state of one queue, for listings, metrics and the tools that inspect messages.
 
+use leveret_bytes::QueueId;
+
 use super::GetResult;
 use crate::account::{Account, Reason};
 use crate::activity::{DiscardRun, WaitTimes};
 use crate::queue::Queue;
-use crate::{ConsumerView, Depth, QueueId, QueueView, Seq, Settings, Store, StoreError};
+use crate::{ConsumerView, Depth, QueueView, Seq, Settings, Store, StoreError};
 
 /// A read-only view of one queue.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_bytes::{Location, QueueId};
 use rustc_hash::FxHashMap;
 
 use super::{Effects, MOVED_AT_ONCE, Machine};
@@ -12,7 +13,7 @@ use crate::handover::{GroupNotes, Notes};
 use crate::queue::Queue;
 use crate::ready::Hot;
 use crate::state::{self, Keeps, Target, Targets};
-use crate::{Location, QueueId, QueueState, RunSet, Seq, Store};
+use crate::{QueueState, RunSet, Seq, Store};
 
 /// The states of the existing queues during replay.
 struct Replaying<'a> {
@@ -75,7 +76,7 @@ impl Machine {
             amendments: &mut self.replay_amendments,
             notes: &mut self.replay_notes,
         };
-        state::apply(&reader, location, Location::START, &mut queues)
+        state::apply(&reader, location, Location::ZERO, &mut queues)
     }
 
     /// Ends the replay and makes the restored messages ready. After a `clean` shutdown

@@ -1,12 +1,14 @@
 //! Acks, rejects and requeues at the leader. They are journaled through [`Effects::journal`].
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Machine};
 use crate::account::Reason;
 use crate::consumer::UnackedRange;
 use crate::entry::SETTLED_ACKED;
 use crate::queue::Queue;
 use crate::settled::{SettleCause, SettledRange};
-use crate::{ConsumerSlot, EntryBuilder, QueueId, SettleRange, Store};
+use crate::{ConsumerSlot, EntryBuilder, SettleRange, Store};
 
 /// How a held message is settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

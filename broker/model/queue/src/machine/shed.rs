@@ -4,10 +4,12 @@
 //! location. A transient message gets a location in the pager for this. It keeps that location
 //! until it is settled or becomes part of a run.
 
+use leveret_bytes::QueueId;
+
 use super::Machine;
+use crate::Store;
 use crate::queue::Queue;
 use crate::ready::Hot;
-use crate::{QueueId, Store};
 
 /// Messages that one slice looks at: a few milliseconds. A queue counts as [`QUEUE_COST`] messages.
 const SLICE_MESSAGES: usize = 16 * 1024;

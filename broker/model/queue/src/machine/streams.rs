@@ -3,12 +3,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
+
 use super::{Effects, Lead, Machine};
 use crate::entry::tracking::CommandKind;
 use crate::streams::groups::{MemberLink, Membership};
 use crate::streams::query::{StreamAnswer, StreamQuery};
 use crate::streams::tracking::Change;
-use crate::{ConsumerSlot, EntryBuilder, QueueId, Run, Seq, Store};
+use crate::{ConsumerSlot, EntryBuilder, Run, Seq, Store};
 
 impl Machine {
     /// The number of a stream's newest message.

@@ -5,14 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::QueueId;
+
 use super::{Lead, Machine, Outcome};
+use crate::EntryBuilder;
 use crate::account::Reason;
 use crate::entry::Verdict;
 use crate::entry::keys::KeyRecord;
 use crate::entry::tracking::{CommandKind, IdRun, Publishes};
 use crate::history::is_observed;
 use crate::streams::tracking::{Change, FullTables, Tracking};
-use crate::{EntryBuilder, QueueId};
 
 /// The records that replace an entry's commands.
 #[derive(Default)]

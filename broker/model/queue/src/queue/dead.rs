@@ -27,6 +27,8 @@ use self::line::{Line, Place, Reader};
 pub use self::mark::TargetFilter;
 use self::mark::mark;
 pub(crate) use self::mark::marked;
+use leveret_bytes::QueueId;
+
 use super::{Ctx, Queue};
 use crate::account::Reason;
 use crate::handover::letters::{LetterState, Size};
@@ -35,7 +37,7 @@ use crate::history::{Event, report};
 use crate::machine::DeadLetter;
 use crate::ready::Hot;
 use crate::seq_map::SeqMap;
-use crate::{DeadReason, HandOn, Obstacle, Progress, QueueId, Run, Seq, Settings, StoreError};
+use crate::{DeadReason, HandOn, Obstacle, Progress, Run, Seq, Settings, StoreError};
 
 /// From this number of lines on, a queue records neither the obstacles of a new line nor the ids
 /// of the targets that have its letters.

@@ -1,9 +1,11 @@
 //! Message expiry, overflow and queue expiry.
 
+use leveret_bytes::QueueId;
+
 use super::waiting::{LATE_MS, POLL_MS};
 use super::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{DeadReason, QueueClock, QueueId, Seq, Store, StoreError, TtlHistory};
+use crate::{DeadReason, QueueClock, Seq, Store, StoreError, TtlHistory};
 
 /// The remaining budget of one slice. A million messages that fall due together then neither block
 /// the group nor become dead letters in memory at once. The timer runs the next slice.

@@ -53,6 +53,8 @@ pub(crate) use self::stream::Stream;
 pub use self::usage::Measurements;
 use self::usage::Usage;
 use self::waiting::Waiting;
+use leveret_bytes::{GroupId, Location, QueueId};
+
 use crate::account::{Reason, Tally};
 use crate::activity::Totals;
 use crate::amendment::QueueAmendments;
@@ -63,7 +65,7 @@ use crate::history::{Event, report};
 use crate::machine::{Effects, GetResult, Settle};
 use crate::overhead::Overhead;
 use crate::ready::{Hot, Ready, Refill};
-use crate::{DeadReason, Location, QueueId, Run, RunSet, Seq, Settings, Store, StoreError};
+use crate::{DeadReason, Run, RunSet, Seq, Settings, Store, StoreError};
 
 /// How many messages a queue holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -232,7 +234,7 @@ pub(crate) struct Queue {
 
 /// The context that a queue's methods run in.
 pub(crate) struct Ctx<'a> {
-    pub group: u32,
+    pub group: GroupId,
     /// The new leader has not resumed yet: nothing is delivered, expired or dropped.
     pub is_armed: bool,
     /// The group is replicated: sessions forward deliveries, and settle no-ack ones on arrival.

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use leveret_bytes::Location;
 use rustc_hash::FxHashMap;
 
 use super::delay_queue::Front;
 use crate::ready::Hot;
-use crate::{Location, Seq, Store};
+use crate::{Seq, Store};
 
 /// The largest message that stays in memory although it is on disk.
 const KEPT_BYTES_MAX: usize = 4096;

@@ -1,5 +1,6 @@
 //! Purging a queue, and releasing a deleted one. Neither reads a body or visits every run.
 
+use leveret_bytes::Location;
 use rustc_hash::FxHashSet;
 
 use super::{Ctx, Queue};
@@ -8,7 +9,7 @@ use crate::entry::{SETTLED_PURGED, SettledRange};
 use crate::machine::{GONE_MAX, Gone};
 use crate::overhead::Overhead;
 use crate::ready::Hot;
-use crate::{Location, RunSet, Seq, Store};
+use crate::{RunSet, Seq, Store};
 
 /// The journaled messages of a purge, for a search by ascending sequence number.
 struct Purged<'a> {

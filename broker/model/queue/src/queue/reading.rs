@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use leveret_bytes::{GroupId, Location, QueueId};
+
 use super::{Ctx, Queue};
-use crate::{Location, Message, QueueId, Run, Seq, Store, StoreError, Stored, UnderWay};
+use crate::{Message, Run, Seq, Store, StoreError, Stored, UnderWay};
 
 /// Bytes that one slice may read from the page cache, over all queues of the group.
 const SLICE_BYTES: u64 = 16 << 20;
@@ -58,7 +60,7 @@ pub(crate) struct Reading {
 /// A store whose reads never wait for the disk and end with the slice's budget.
 struct Bounded<'a> {
     store: &'a dyn Store,
-    group: u32,
+    group: GroupId,
     bytes: AtomicU64,
     /// The number of messages that were read.
     messages: AtomicU64,
@@ -89,7 +91,7 @@ impl Store for Bounded<'_> {
 
     fn try_read(
         &self,
-        group: u32,
+        group: GroupId,
         queue: QueueId,
         run: Run,
         out: &mut Vec<Stored>,
@@ -115,7 +117,7 @@ impl Store for Bounded<'_> {
         true
     }
 
-    fn read_ahead(&self, group: u32, queue: QueueId, runs: Vec<Run>) {
+    fn read_ahead(&self, group: GroupId, queue: QueueId, runs: Vec<Run>) {
         self.store.read_ahead(group, queue, runs);
     }
 

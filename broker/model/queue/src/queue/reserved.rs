@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::Location;
+
 use super::{Ctx, Queue};
+use crate::Seq;
 use crate::account::Reason;
 use crate::history::{Hold, report_hold};
 use crate::listing::{Listing, Pick, State};
 use crate::ready::Hot;
-use crate::{Location, Seq};
 
 #[derive(Debug)]
 struct Item {

@@ -1,10 +1,12 @@
 //! Connects a queue to its [`Dispatch`](crate::dispatch::Dispatch): follows the rules, builds the
 //! key index, releases keys and sets the timer.
 
+use leveret_bytes::Location;
+
 use super::{Ahead, Ctx, Queue};
 use crate::dispatch::{KeyIndex, Rules};
 use crate::ready::{Hot, read_run};
-use crate::{Location, Run, Seq, StoreError};
+use crate::{Run, Seq, StoreError};
 
 /// The messages outside the ready list that one slice indexes.
 const SLICE_MESSAGES: usize = 8192;

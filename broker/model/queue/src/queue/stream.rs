@@ -17,12 +17,14 @@ mod unsynced;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
+use leveret_bytes::Location;
+
 use super::{Ctx, Queue};
 use crate::consumer::State;
 use crate::ready::{ByTime, Hot, Seek};
 use crate::streams::groups::Groups;
 use crate::streams::tracking::SharedTracking;
-use crate::{ConsumerSlot, Location, Message, Seq, Start, Store, StoreError, Stored};
+use crate::{ConsumerSlot, Message, Seq, Start, Store, StoreError, Stored};
 
 /// Limit on the recent messages cached for consumers that have not received them.
 const RECENT_MESSAGES_MAX: usize = 4096;

@@ -1,8 +1,10 @@
 //! A message that a queue tracks one by one, and how one is made of a message that was read back.
 
+use leveret_bytes::{Location, QueueId};
+
 use crate::entry::SettledRange;
 use crate::handover::Delivered;
-use crate::{Location, Message, QueueId, Seq, Store, Stored};
+use crate::{Message, Seq, Store, Stored};
 
 /// A message that is tracked individually rather than in a run.
 #[derive(Clone, Debug)]

@@ -3,10 +3,12 @@
 //! That message can be anywhere in a backlog. Runs are therefore kept short, and messages that will
 //! probably go soon wait beside the tail.
 
+use leveret_bytes::{Location, QueueId};
+
 use super::{Hot, Level, REFILL_MESSAGES, Ready, Refill, read_run};
 use crate::dispatch::KeyIndex;
 use crate::prefetch::prefetch;
-use crate::{Location, Message, QueueId, Run, Seq, Store, StoreError};
+use crate::{Message, Run, Seq, Store, StoreError};
 
 /// The most bytes from the start of a run to the record of its last message.
 const RUN_SPAN_MAX: u32 = 32 << 10;
@@ -308,7 +310,7 @@ impl Ready {
                 for it in stored {
                     bytes += it.message.encoded_len();
                     index.add_ready(it.seq, at, &it.message);
-                    if run.location < short_run_barrier(Location::START, it.location) {
+                    if run.location < short_run_barrier(Location::ZERO, it.location) {
                         level.tail.split_run(it.seq, it.location);
                         run.location = it.location;
                     }

@@ -2,9 +2,11 @@
 
 use std::collections::VecDeque;
 
+use leveret_bytes::{Location, QueueId};
+
 use super::Hot;
 use crate::seq_map::SeqMap;
-use crate::{Location, QueueId, RunSet, Seq, Store};
+use crate::{RunSet, Seq, Store};
 
 /// Bounds of a level's head; past them messages with a copy on disk are kept as runs.
 const HEAD_MESSAGES_MAX: usize = 16 * 1024;

@@ -7,10 +7,12 @@
 
 use std::collections::VecDeque;
 
+use leveret_bytes::Location;
+
 use super::level::SHIFT_MAX;
 use super::{Hot, Level, Ready, Refill, read_run};
 use crate::settings::{HIGH_PRIORITY, Priorities};
-use crate::{Location, Run, Seq, StoreError};
+use crate::{Run, Seq, StoreError};
 
 /// Messages of high priority for each normal one.
 const HIGH_SHARE: u8 = 2;

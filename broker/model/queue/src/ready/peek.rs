@@ -1,7 +1,9 @@
 //! Peeking at ready messages, which keep their positions and are not marked as delivered.
 
+use leveret_bytes::Location;
+
 use super::{Hot, Level, Ready, Refill};
-use crate::{Location, Message, Run, Seq, StoreError};
+use crate::{Message, Run, Seq, StoreError};
 
 /// Messages read from a run at once.
 const READ_MESSAGES: u64 = 64;

@@ -1,8 +1,10 @@
 //! Points ready messages to their new copies.
 
+use leveret_bytes::Location;
+
 use super::keyed::short_run_barrier;
 use super::{Hot, Ready};
-use crate::{Location, Seq};
+use crate::Seq;
 
 impl Ready {
     /// Sets the location of a message. Returns `false` if the message is not ready.

@@ -1,7 +1,9 @@
 //! Finding a stream's first message at or after a time. The search can stop at any read and resume.
 
+use leveret_bytes::Location;
+
 use super::{ByTime, REFILL_GROWTH, REFILL_MESSAGES, Ready, Refill};
-use crate::{Location, Seq, StoreError};
+use crate::{Seq, StoreError};
 
 /// A search in progress.
 #[derive(Clone, Copy, Debug)]

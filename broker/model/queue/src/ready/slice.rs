@@ -1,7 +1,9 @@
 //! Non-destructive reads of a stream.
 
+use leveret_bytes::{Location, QueueId};
+
 use super::{Hot, Ready, Refill};
-use crate::{Location, QueueId, Run, Seq, Store, StoreError, Stored};
+use crate::{Run, Seq, Store, StoreError, Stored};
 
 /// The result of a timestamp seek.
 #[derive(Clone, Copy, Debug)]

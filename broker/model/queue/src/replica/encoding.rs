@@ -1,11 +1,11 @@
 //! A replica's digest and its checkpoint.
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, Location, NodeId, QueueId};
 
 use super::{QueueReplica, Replica};
 use crate::checkpoint::{COMPACT_VERSION, Load, Locate, Sections, StateReader, encode_state};
 use crate::handover::Notes;
-use crate::{EntryError, Location, QueueId, RunSet, SessionId};
+use crate::{EntryError, RunSet, SessionId};
 
 /// `LVRP` in front of a replica's checkpoint.
 const MAGIC: u32 = u32::from_le_bytes(*b"LVRP");
@@ -47,14 +47,14 @@ impl Replica {
     pub fn digest_words(&self, mut put: impl FnMut(u64)) {
         put(self.sessions.len() as u64);
         for (session, last) in &self.sessions {
-            [session.node, session.boot, *last]
+            [session.node.0, session.boot, *last]
                 .into_iter()
                 .for_each(&mut put);
         }
         for (id, queue) in self.sorted() {
             let state = &queue.state;
             let head = [
-                id,
+                id.0,
                 u64::from(queue.max_priority),
                 u64::from(queue.flags()),
                 state.next_seq,
@@ -114,7 +114,7 @@ impl Replica {
             out.extend_from_slice(&word.to_le_bytes());
         }
         for (session, last) in &self.sessions {
-            for word in [session.node, session.boot, *last] {
+            for word in [session.node.0, session.boot, *last] {
                 out.extend_from_slice(&word.to_le_bytes());
             }
         }
@@ -156,7 +156,7 @@ impl Replica {
         let mut replica = Replica::new();
         for _ in 0..sessions {
             let session = SessionId {
-                node: c.u64()?,
+                node: NodeId(c.u64()?),
                 boot: c.u64()?,
             };
             let known = replica.sessions.last_key_value();
@@ -184,9 +184,9 @@ impl Replica {
             let last = state.levels.iter().filter_map(RunSet::location_max).max();
             replica.floor = replica
                 .floor
-                .max(last.map_or(Location::START, Location::next));
+                .max(last.map_or(Location::ZERO, Location::next));
             replica.queues.insert(
-                id,
+                QueueId(id),
                 QueueReplica {
                     changed_in: 0,
                     max_priority,

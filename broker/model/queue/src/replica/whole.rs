@@ -11,14 +11,14 @@
 //! ```
 //! All numbers are u64.
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, QueueId};
 
 use super::{QueueReplica, Replica};
 use crate::amendment::{Amendment, Amendments};
 use crate::dedup::SeenKeys;
 use crate::delay::RETRY_TIME;
 use crate::entry::{EntryError, EntryReader, Op};
-use crate::{EntryBuilder, QueueId, QueueState, TtlHistory};
+use crate::{EntryBuilder, QueueState, TtlHistory};
 
 const HEAD: u8 = 1;
 const COUNTS: u8 = 2;

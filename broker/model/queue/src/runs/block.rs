@@ -4,11 +4,12 @@ use std::any::Any;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use leveret_bytes::Location;
 use smallvec::SmallVec;
 
 use super::Run;
 use crate::memory::{Area, Charge};
-use crate::{Location, Seq, varint};
+use crate::{Seq, varint};
 
 /// The most runs in a block.
 pub(super) const RUNS_MAX: usize = 512;
@@ -149,7 +150,7 @@ impl Packer {
             first: 0,
             messages: 0,
             runs: 0,
-            location_max: Location::START,
+            location_max: Location::ZERO,
             previous: Previous::START,
             segments: SmallVec::new(),
             bytes,

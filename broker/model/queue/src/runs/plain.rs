@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 
+use leveret_bytes::Location;
+
 use super::Run;
-use crate::{Location, Seq};
+use crate::Seq;
 
 /// The position of the first run that ends after `seq`.
 #[inline]

@@ -111,7 +111,7 @@ proptest! {
                 5 => for seq in scattered {
                     let to = Location(random >> 1);
                     let moved = model.get_mut(&seq).map(|location| *location = to);
-                    assert_eq!(set.relocate(seq, to, Location::START), moved.is_some());
+                    assert_eq!(set.relocate(seq, to, Location::ZERO), moved.is_some());
                     set.insert(seq, to);
                     model.insert(seq, to);
                 },

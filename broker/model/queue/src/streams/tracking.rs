@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, QueueId};
 
 use super::query::StreamTracking;
 use super::skipped::SkippedIds;
 use crate::handover::{Notes, records};
 use crate::memory::{Area, Charge};
-use crate::{Effects, QueueId, Seq};
+use crate::{Effects, Seq};
 
 /// The longest name of a publisher or of a stored offset.
 pub const REFERENCE_BYTES_MAX: usize = 255;

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, GroupId, QueueId};
 
 pub use self::record::Record;
 use crate::entry::EntryReader;
-use crate::{EntryBuf, EntryError, QueueId, SessionId, Settle, SettledRange};
+use crate::{EntryBuf, EntryError, SessionId, Settle, SettledRange};
 
 /// The fences that a group keeps for each node. The node's earlier processes send nothing any more.
 const FENCES_PER_NODE: usize = 4;
@@ -68,7 +68,7 @@ impl Failure {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldSettles {
     /// The group that has the transaction's commit point.
-    pub home: u32,
+    pub home: GroupId,
     /// The transaction has committed, so the leader applies the settles.
     pub is_committed: bool,
     /// The messages, and how each range is settled.
@@ -83,7 +83,7 @@ pub struct OutboxItem {
     /// The queues that hold settles of the transaction.
     pub holds: Vec<QueueId>,
     /// The groups that had all these queues at the commit.
-    pub groups: Vec<u32>,
+    pub groups: Vec<GroupId>,
 }
 
 impl OutboxItem {

@@ -22,10 +22,10 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use leveret_bytes::{ByteReader, Invalid};
+use leveret_bytes::{ByteReader, GroupId, Invalid, NodeId, QueueId};
 
 use super::{Failure, HeldSettles, OutboxItem, OutboxPosition, TransactionId};
-use crate::{QueueId, SessionId, Settle, SettleCause, SettledRange};
+use crate::{SessionId, Settle, SettleCause, SettledRange};
 
 const HOWS: [Settle; 3] = [Settle::Ack, Settle::Drop, Settle::Requeue];
 const CAUSES: [SettleCause; 3] = [SettleCause::Plain, SettleCause::Failed, SettleCause::Moved];
@@ -88,7 +88,7 @@ pub enum Record {
 impl TransactionId {
     /// Appends the id's bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u64_le(self.session.node);
+        out.put_u64_le(self.session.node.0);
         out.put_u64_le(self.session.boot);
         out.put_u64_le(self.number);
     }
@@ -99,7 +99,7 @@ impl TransactionId {
     /// The input is too short.
     pub fn decode(input: &mut ByteReader<'_>) -> Result<TransactionId, Invalid> {
         let session = SessionId {
-            node: input.u64()?,
+            node: NodeId(input.u64()?),
             boot: input.u64()?,
         };
         let number = input.u64()?;
@@ -115,7 +115,7 @@ fn read_choice<T: Copy>(input: &mut ByteReader<'_>, values: &[T]) -> Result<T, I
 
 impl HeldSettles {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u32_le(self.home);
+        out.put_u32_le(self.home.0);
         out.put_u8(self.is_committed.into());
         out.put_u32_le(self.ranges.len() as u32);
         for (how, range) in &self.ranges {
@@ -140,7 +140,7 @@ impl HeldSettles {
             ranges.push((how, range));
         }
         Ok(HeldSettles {
-            home,
+            home: GroupId(home),
             is_committed,
             ranges,
         })
@@ -151,9 +151,9 @@ impl OutboxItem {
     /// Appends the item's bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u32_le(self.holds.len() as u32);
-        self.holds.iter().for_each(|queue| out.put_u64_le(*queue));
+        self.holds.iter().for_each(|queue| out.put_u64_le(queue.0));
         out.put_u32_le(self.groups.len() as u32);
-        self.groups.iter().for_each(|group| out.put_u32_le(*group));
+        self.groups.iter().for_each(|group| out.put_u32_le(group.0));
         out.put_u32_le(self.entry.len() as u32);
         out.put_slice(&self.entry);
     }
@@ -166,10 +166,10 @@ impl OutboxItem {
     pub fn decode(input: &mut ByteReader<'_>) -> Result<OutboxItem, Invalid> {
         let mut item = OutboxItem::default();
         for _ in 0..input.count(8)? {
-            item.holds.push(input.u64()?);
+            item.holds.push(QueueId(input.u64()?));
         }
         for _ in 0..input.count(4)? {
-            item.groups.push(input.u32()?);
+            item.groups.push(GroupId(input.u32()?));
         }
         let length = input.count(1)?;
         item.entry = Bytes::copy_from_slice(input.bytes(length)?);
@@ -215,12 +215,12 @@ impl Record {
         match self {
             Record::Held { id, queue, settles } => {
                 id.encode(out);
-                out.put_u64_le(*queue);
+                out.put_u64_le(queue.0);
                 settles.encode(out);
             }
             Record::Decided { id, queue } | Record::Paused(id, Some(queue)) => {
                 id.encode(out);
-                out.put_u64_le(*queue);
+                out.put_u64_le(queue.0);
             }
             Record::Outgoing { position, id, item } => {
                 position.encode(out);
@@ -235,7 +235,7 @@ impl Record {
                 oldest_open,
                 failure,
             } => {
-                for word in [session.node, session.boot, *batch, *oldest_open] {
+                for word in [session.node.0, session.boot, *batch, *oldest_open] {
                     out.put_u64_le(word);
                 }
                 out.put_u8(*failure as u8);
@@ -252,12 +252,12 @@ impl Record {
         Ok(Some(match tag {
             1 => Record::Held {
                 id: TransactionId::decode(input)?,
-                queue: input.u64()?,
+                queue: QueueId(input.u64()?),
                 settles: HeldSettles::decode(input)?,
             },
             2 => Record::Decided {
                 id: TransactionId::decode(input)?,
-                queue: input.u64()?,
+                queue: QueueId(input.u64()?),
             },
             3 => Record::Outgoing {
                 position: OutboxPosition::decode(input)?,
@@ -270,7 +270,7 @@ impl Record {
             5 => Record::Numbered(OutboxPosition::decode(input)?),
             6 => Record::Failed {
                 session: SessionId {
-                    node: input.u64()?,
+                    node: NodeId(input.u64()?),
                     boot: input.u64()?,
                 },
                 batch: input.u64()?,
@@ -280,7 +280,7 @@ impl Record {
             7 => Record::Fenced(TransactionId::decode(input)?),
             8 => Record::Paused(TransactionId::decode(input)?, None),
             9 => Record::Resumed(TransactionId::decode(input)?),
-            10 => Record::Paused(TransactionId::decode(input)?, Some(input.u64()?)),
+            10 => Record::Paused(TransactionId::decode(input)?, Some(QueueId(input.u64()?))),
             _ => return input.malformed(),
         }))
     }
@@ -288,10 +288,17 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::GroupId;
+
+    use leveret_bytes::NodeId;
+
     use super::*;
 
     const ID: TransactionId = TransactionId {
-        session: SessionId { node: 1, boot: 2 },
+        session: SessionId {
+            node: NodeId(1),
+            boot: 2,
+        },
         number: 3,
     };
 
@@ -314,9 +321,9 @@ mod tests {
         };
         let held = Record::Held {
             id: ID,
-            queue: 4,
+            queue: QueueId(4),
             settles: HeldSettles {
-                home: 256,
+                home: GroupId(256),
                 is_committed: true,
                 ranges: vec![(Settle::Requeue, range)],
             },
@@ -327,8 +334,8 @@ mod tests {
             id: ID,
             item: Arc::new(OutboxItem {
                 entry: Bytes::from_static(b"ab"),
-                holds: vec![4],
-                groups: vec![257],
+                holds: vec![QueueId(4)],
+                groups: vec![GroupId(257)],
             }),
         };
         let item = b"\x01\0\0\0\x04\0\0\0\0\0\0\0\x01\0\0\0\x01\x01\0\0\x02\0\0\0ab";
@@ -340,7 +347,13 @@ mod tests {
         };
         let bodies = [
             (held, [&words(&[1, 2, 3, 4])[..], ranges].concat()),
-            (Record::Decided { id: ID, queue: 4 }, words(&[1, 2, 3, 4])),
+            (
+                Record::Decided {
+                    id: ID,
+                    queue: QueueId(4),
+                },
+                words(&[1, 2, 3, 4]),
+            ),
             (outgoing, [&words(&[5, 6, 1, 2, 3])[..], item].concat()),
             (Record::Forwarded { number: 6 }, words(&[6])),
             (Record::Numbered(position), words(&[5, 6])),
@@ -348,7 +361,7 @@ mod tests {
             (Record::Fenced(ID), id.clone()),
             (Record::Paused(ID, None), id.clone()),
             (Record::Resumed(ID), id),
-            (Record::Paused(ID, Some(4)), words(&[1, 2, 3, 4])),
+            (Record::Paused(ID, Some(QueueId(4))), words(&[1, 2, 3, 4])),
         ];
         let tagged = (1..).zip(bodies);
         (tagged.map(|(tag, (record, body))| (record, [vec![tag], body].concat()))).collect()

@@ -1,6 +1,6 @@
 //! The truncation points of a replica's log, as a group's log storage tracks them.
 
-use leveret_queue::Location;
+use leveret_bytes::Location;
 
 #[derive(Default)]
 pub struct Barriers(Vec<Location>);
@@ -16,6 +16,6 @@ impl Barriers {
     /// The last barrier at or before `location`.
     pub fn before(&self, location: Location) -> Location {
         let behind = self.0.iter().rev().find(|barrier| **barrier <= location);
-        behind.copied().unwrap_or(Location::START)
+        behind.copied().unwrap_or(Location::ZERO)
     }
 }

@@ -2,14 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
+use leveret_bytes::QueueId;
 use leveret_queue::{
-    ConsumerSlot, Effects, EntryBuilder, FAILED, NewMessage, Overflow, QueueId, Retry, Settings,
-    Settle, SettledRange, Shed,
+    ConsumerSlot, Effects, EntryBuilder, FAILED, NewMessage, Overflow, Retry, Settings, Settle,
+    SettledRange, Shed,
 };
 
 use crate::common::{FakeLink, Node, body_of, durable, holder, id_of, message};
 
-const Q: QueueId = 1;
+const Q: QueueId = QueueId(1);
 
 /// A delay queue, and the node's part in it.
 #[derive(Default)]

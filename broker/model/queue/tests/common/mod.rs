@@ -11,12 +11,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_queue::dispatch::{KeyRules, KeySource, Rules};
 use leveret_queue::entry::{EntryReader, MemoryGauge, Op, SETTLED_PURGED, batch};
 use leveret_queue::{
-    Budgets, ConsumerSpec, Delivery, Effects, EntryBuf, EntryBuilder, Limiter, Link, Location,
-    Machine, Message, NewMessage, Outcome, QueueId, Run, Seq, Settings, Standing, Store,
-    StoreError, Stored, Tenant, UnderWay, Waiter, checkpoint,
+    Budgets, ConsumerSpec, Delivery, Effects, EntryBuf, EntryBuilder, Limiter, Link, Machine,
+    Message, NewMessage, Outcome, Run, Seq, Settings, Standing, Store, StoreError, Stored, Tenant,
+    UnderWay, Waiter, checkpoint,
 };
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -178,7 +179,7 @@ pub fn messages_of(entry: &Arc<EntryBuf>, queue: QueueId) -> Vec<(Seq, Message)>
 impl Store for FakeStore {
     fn try_read(
         &self,
-        _: u32,
+        _: GroupId,
         queue: QueueId,
         run: Run,
         out: &mut Vec<Stored>,
@@ -192,7 +193,7 @@ impl Store for FakeStore {
         Ok(self.read_cost.load(Ordering::SeqCst))
     }
 
-    fn read_ahead(&self, _: u32, _: QueueId, runs: Vec<Run>) {
+    fn read_ahead(&self, _: GroupId, _: QueueId, runs: Vec<Run>) {
         self.read_ahead.fetch_add(runs.len(), Ordering::SeqCst);
     }
 
@@ -318,7 +319,7 @@ pub fn copy_of(message: &Message) -> Message {
     let mut builder = EntryBuilder::default();
     let (exchange, routing_key, properties, body) = message.content();
     builder.enqueue(
-        &[0],
+        &[QueueId(0)],
         &NewMessage {
             exchange,
             routing_key,
@@ -549,7 +550,7 @@ impl Default for Node {
     fn default() -> Self {
         Node {
             durable_end: None,
-            machine: Machine::new(7),
+            machine: Machine::new(GroupId(7)),
             store: Arc::default(),
             gauge: Arc::default(),
             log: Vec::new(),
@@ -671,7 +672,7 @@ impl Node {
 
     /// A machine from the checkpoint (if `use_checkpoint`) and the first `upto` entries of the log.
     pub fn rebuild(&self, use_checkpoint: bool, upto: usize, clean: bool) -> (Machine, Effects) {
-        let mut machine = Machine::new(7);
+        let mut machine = Machine::new(GroupId(7));
         for (id, settings) in &self.queues {
             machine.create(*id, *settings, self.now);
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
+use leveret_bytes::Location;
 use leveret_queue::entry::{EntryReader, Op};
 use leveret_queue::{
     ConsumerSpec, Effects, EntryBuilder, Limiter, NewMessage, Settings, Settle, Start, UnackedRange,
@@ -362,7 +363,7 @@ fn cold_index_blocks_are_not_waited_for() {
 fn replay_does_not_wait_for_a_cold_index_block() {
     let mut runs = leveret_queue::RunSet::default();
     for seq in (0..8000).step_by(2) {
-        runs.insert(seq, leveret_queue::Location((1 << 32) + seq));
+        runs.insert(seq, Location((1 << 32) + seq));
     }
     let blocks = runs.blocks().map(|block| (block.bytes(), false.into()));
     let file = std::sync::Arc::new(ColdFile(blocks.collect()));

@@ -1,12 +1,13 @@
 //! Dead letters that meet an obstacle, and the pause before a planned change of leader.
 
+use leveret_bytes::{GroupId, Location};
 use leveret_queue::account::Reason;
 use leveret_queue::listing::Pick;
-use leveret_queue::{Location, Progress, TargetFilter};
+use leveret_queue::{Progress, TargetFilter};
 
 use super::*;
 
-const FULL: Obstacle = Obstacle::Refused(7);
+const FULL: Obstacle = Obstacle::Refused(QueueId(7));
 
 fn overflowing(count: u64) -> Sender {
     let settings = Settings {
@@ -145,7 +146,7 @@ fn length_limit_counts_and_drops_only_overflowed_letters() {
 fn length_limit_drops_no_letter_that_waits_for_an_unavailable_target() {
     let mut sender = limited(3, Overflow::DropHead);
     sender.publish(Q, 0..10, 8);
-    route(&mut sender, |_| Some(Obstacle::Unavailable(1)));
+    route(&mut sender, |_| Some(Obstacle::Unavailable(GroupId(1))));
     sender.tick(0);
     assert_eq!(stuck(&sender), 7);
 }
@@ -287,7 +288,7 @@ fn letter_that_a_job_has_reserved_is_not_retried() {
 
 #[test]
 fn retry_that_fails_again_or_waits_for_the_broker_writes_nothing() {
-    for obstacle in [FULL, Obstacle::Node, Obstacle::Unavailable(1)] {
+    for obstacle in [FULL, Obstacle::Node, Obstacle::Unavailable(GroupId(1))] {
         let mut sender = overflowing(100);
         route(&mut sender, |_| Some(FULL));
         let entries = sender.node.log.len();
@@ -314,7 +315,9 @@ fn waiting_letters_keep_the_order_in_which_they_were_rejected() {
             .call(|m, now, s, e| m.reject(Q, &range, false, now, s, e));
         sender.take(effects);
     }
-    route_for(&mut sender, 100, |_| Some(Obstacle::Unavailable(1)));
+    route_for(&mut sender, 100, |_| {
+        Some(Obstacle::Unavailable(GroupId(1)))
+    });
     sender.settle_down();
     assert_eq!(sender.arrived, order.map(|id| (Q, id)));
 }
@@ -336,7 +339,7 @@ fn each_target_gets_its_letters_once_and_in_order() {
             let mut obstacles = Vec::new();
             for group in groups_of(id) {
                 let (obstacle, got) = (
-                    Obstacle::Unavailable(group as u32),
+                    Obstacle::Unavailable(GroupId(group as u32)),
                     &mut got[group as usize],
                 );
                 let is_down = step < 300 && (step / (period + 5 * group)).is_multiple_of(2);
@@ -368,7 +371,7 @@ fn restart_remembers_which_targets_lack_a_letter() {
     // Stored marks depend on the hash.
     assert_eq!(format!("{lacking:?}"), "TargetFilter(77888)");
     let exact = Progress {
-        done: vec![3, 4],
+        done: vec![QueueId(3), QueueId(4)],
         lacking,
         ..Progress::default()
     };
@@ -445,7 +448,7 @@ fn letters_leave_after_a_pause_although_an_older_one_never_arrives() {
 #[should_panic(expected = "too many queues for one entry")]
 fn builder_refuses_an_entry_that_cannot_be_read_back() {
     let mut entry = EntryBuilder::default();
-    for queues in Vec::from_iter(0..65_535).chunks(40_000) {
+    for queues in Vec::from_iter((0..65_535).map(QueueId)).chunks(40_000) {
         entry.enqueue(queues, &message(&[]), true);
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use leveret_queue::{Applied, EntryBuilder, Location, QueueId, Replica, Seq, Store};
+use leveret_bytes::{Location, QueueId};
+use leveret_queue::{Applied, EntryBuilder, Replica, Seq, Store};
 
 use crate::common::FakeStore;
 use crate::common::barriers::Barriers;
@@ -32,7 +33,7 @@ impl Mirror {
         if rng.once_in(4) {
             // Interleave a record of another group.
             let mut foreign = EntryBuilder::default();
-            foreign.settle(999, 0, 1, 1);
+            foreign.settle(QueueId(999), 0, 1, 1);
             self.store.append(&foreign.finish(None));
         }
         let blank = [2u8; 8];

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::QueueId;
 use leveret_queue::entry::{EntryReader, Op};
-use leveret_queue::{Applied, Delivery, Part, PartOutcome, QueueId, Seq};
+use leveret_queue::{Applied, Delivery, Part, PartOutcome, Seq};
 
 use crate::common::id_of;
 

@@ -6,9 +6,10 @@ mod session;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_queue::{
-    BatchBuilder, ConsumerSlot, ConsumerSpec, Delivery, Effects, EntryBuilder, Location, Machine,
-    NewMessage, Part, QueueId, Seq, SessionId, Settings, Settle, SettleCause, SettledRange,
+    BatchBuilder, ConsumerSlot, ConsumerSpec, Delivery, Effects, EntryBuilder, Machine, NewMessage,
+    Part, Seq, SessionId, Settings, Settle, SettleCause, SettledRange,
 };
 
 use self::session::{Consumer, Session};
@@ -18,7 +19,7 @@ use crate::failover::mirror::Mirror;
 use crate::failover::oracle::Oracle;
 
 const NODES: usize = 3;
-const GROUP: u32 = 300;
+const GROUP: GroupId = GroupId(300);
 type Key = u64;
 
 fn settings() -> BTreeMap<QueueId, Settings> {
@@ -31,7 +32,12 @@ fn settings() -> BTreeMap<QueueId, Settings> {
         count_deliveries: true,
         ..plain
     };
-    [(10, plain), (11, levels), (12, counted)].into()
+    [
+        (QueueId(10), plain),
+        (QueueId(11), levels),
+        (QueueId(12), counted),
+    ]
+    .into()
 }
 
 struct Leader {

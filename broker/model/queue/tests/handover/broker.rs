@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
 use leveret_queue::dispatch::Rules;
 use leveret_queue::{
-    BatchBuilder, BoundLog, ConsumerSlot, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location,
-    Machine, NewMessage, QueueId, QueueState, Replica, Seq, Settings, Settle, UnackedRange,
-    WholeQueue, checkpoint,
+    BatchBuilder, BoundLog, ConsumerSlot, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Machine,
+    NewMessage, QueueState, Replica, Seq, Settings, Settle, UnackedRange, WholeQueue, checkpoint,
 };
 
 use super::groups::Member;
 use crate::common::{FakeLink, FakeStore, message, spec};
 
-pub const Q: QueueId = 1;
+pub const Q: QueueId = QueueId(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -61,7 +61,7 @@ impl Broker {
     /// A broker that allows a handover of this kind.
     pub fn new(kind: Kind, settings: Settings, rules: Rules) -> Broker {
         let mut broker = Broker {
-            machine: Machine::new(0),
+            machine: Machine::new(GroupId(0)),
             effects: Effects::default(),
             store: FakeStore::default(),
             replica: None,
@@ -100,7 +100,7 @@ impl Broker {
             let bounds = std::mem::take(&mut BoundLog::of(effects).entries);
             let own = effects.take_journal().chain(bounds);
             self.journal
-                .extend(own.map(|entry| (entry.finish(None), Location::START)));
+                .extend(own.map(|entry| (entry.finish(None), Location::ZERO)));
             if let Some(entry) = published.map(|entry| entry.finish(None)) {
                 let location = store.append(&entry).0;
                 machine
@@ -127,7 +127,7 @@ impl Broker {
         effects.take_journal().for_each(|entry| batch.own(entry));
         let payload = batch.finish(None);
         let location = store.append(&payload).0;
-        let applied = replica.apply(&payload, location, Location::START).unwrap();
+        let applied = replica.apply(&payload, location, Location::ZERO).unwrap();
         machine
             .apply_batch(&applied, location, *now_ms, store, effects)
             .unwrap();
@@ -325,7 +325,13 @@ impl Broker {
     fn lead(&mut self, stored: &Replica) {
         let (replica, now_ms) = (Replica::decode(&stored.encode()).unwrap(), self.now_ms);
         assert_eq!(replica.digest(), stored.digest());
-        self.machine = Machine::lead(0, &replica, [(Q, self.settings)], self.store.end(), now_ms);
+        self.machine = Machine::lead(
+            GroupId(0),
+            &replica,
+            [(Q, self.settings)],
+            self.store.end(),
+            now_ms,
+        );
         (self.replica, self.effects) = (Some(replica), Effects::default());
         self.machine.take_over(&mut self.effects);
         self.commit(None);
@@ -384,7 +390,7 @@ impl Broker {
     pub fn recover(&mut self, is_clean: bool) {
         let (states, mut sections) =
             checkpoint::decode_whole(&self.checkpoint, &mut |_| None).unwrap();
-        (self.machine, self.effects) = (Machine::new(0), Effects::default());
+        (self.machine, self.effects) = (Machine::new(GroupId(0)), Effects::default());
         self.clients.clear();
         self.machine.create(Q, self.settings, self.now_ms);
         self.machine.restore_notes(&mut sections);
@@ -420,7 +426,7 @@ fn moved(source: &Replica) -> Replica {
             entry.install_piece(Q, &piece).unwrap();
             batch.own(entry);
             target
-                .apply(&batch.finish(None), Location::START, Location::START)
+                .apply(&batch.finish(None), Location::ZERO, Location::ZERO)
                 .unwrap();
         }
     }

@@ -6,6 +6,7 @@ mod groups;
 mod stored_sizes;
 mod streams;
 
+use leveret_bytes::QueueId;
 use leveret_queue::dispatch::{Rate, Rules};
 use leveret_queue::{EntryBuilder, Obstacle, Overflow, Progress, Retry, Settings, Settle};
 
@@ -321,7 +322,7 @@ fn planned_handover_flags_a_stuck_letter_only_if_a_target_may_have_it() {
         // A mark names the targets only by a filter, which can match one that has the letter.
         let expected = format!("letter 1: Rejected, {logs_only_marks}");
         let mut progress = Progress {
-            done: vec![2],
+            done: vec![QueueId(2)],
             ..Progress::default()
         };
         progress.lacking.add("full");
@@ -333,7 +334,7 @@ fn planned_handover_flags_a_stuck_letter_only_if_a_target_may_have_it() {
         broker.machine.dead_stuck(
             (Q, 1),
             progress,
-            vec![Obstacle::Refused(3)],
+            vec![Obstacle::Refused(QueueId(3))],
             broker.now_ms,
             &broker.store,
             &mut broker.effects,

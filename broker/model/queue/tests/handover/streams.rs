@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use leveret_bytes::{Location, NodeId, QueueId};
 use leveret_queue::dispatch::Rules;
 use leveret_queue::{
-    BatchBuilder, EntryBuilder, Location, Predecessor, SessionId, Settings, Start, StreamAnswer,
-    StreamQuery, select_queues,
+    BatchBuilder, EntryBuilder, Predecessor, SessionId, Settings, Start, StreamAnswer, StreamQuery,
+    select_queues,
 };
 use leveret_stream_codec::{Compression, Entry, NewChunk, Published, SubEntryBatch};
 
@@ -150,7 +151,7 @@ fn random_stream_follows_its_model_through_every_handover() {
                     offsets.insert(name, first);
                 }
                 if rng.once_in(3) {
-                    entry.store_offset(Q + 1, b"of a stream that has moved", 1);
+                    entry.store_offset(QueueId(Q.0 + 1), b"of a stream that has moved", 1);
                 }
             }
             if let Some(sent) = select_queues(&entry.finish(None), |id| id == Q) {
@@ -200,14 +201,21 @@ fn duplicate_is_a_gap_if_raft_has_dropped_its_original() {
             &broker.store,
             &mut broker.effects,
         );
-        batch.admitted(SessionId { node, boot: 1 }, 1, entry);
+        batch.admitted(
+            SessionId {
+                node: NodeId(node),
+                boot: 1,
+            },
+            1,
+            entry,
+        );
         batch.finish(None)
     });
     let mut replica = broker.replica.unwrap();
     let gaps = [&duplicate, &original, &duplicate].map(|payload| {
         let location = broker.store.append(payload).0;
         replica
-            .apply(payload, location, Location::START)
+            .apply(payload, location, Location::ZERO)
             .unwrap()
             .has_gap()
     });

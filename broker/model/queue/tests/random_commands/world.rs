@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, DeadReason, Effects, EntryBuilder, Limiter, Machine, NewMessage,
-    Overflow, QueueId, Seq, Settings, Store, UnackedRange, Waiter,
+    Overflow, Seq, Settings, Store, UnackedRange, Waiter,
 };
 
 use crate::common::model::{Key, Model, Msg, Place, Seen, Taker};
@@ -52,8 +53,8 @@ impl World {
         let mut world = World {
             node: Node::default(),
             models: BTreeMap::new(),
-            ids: [0; QUEUES],
-            next_queue: 10,
+            ids: [QueueId(0); QUEUES],
+            next_queue: QueueId(10),
             connections: (0..CONNECTIONS).map(|_| Connection::new()).collect(),
             slots: BTreeMap::new(),
             holders: BTreeMap::new(),
@@ -70,7 +71,7 @@ impl World {
 
     fn create(&mut self, at: usize, settings: Settings) {
         let id = self.next_queue;
-        self.next_queue += 1;
+        self.next_queue.0 += 1;
         self.ids[at] = id;
         self.node.create(id, settings);
         self.models.insert(id, Model::new(settings));
@@ -661,7 +662,7 @@ impl World {
                 let at = usize::from(at) % self.limbo.len();
                 let (id, seq, _) = self.limbo.swap_remove(at);
                 self.model(id).refuse(seq);
-                let down = vec![leveret_queue::Obstacle::Unavailable(7)];
+                let down = vec![leveret_queue::Obstacle::Unavailable(GroupId(7))];
                 let (_, effects) = self.node.call(|m, now, s, e| {
                     m.dead_stuck((id, seq), Default::default(), down, now, s, e)
                 });

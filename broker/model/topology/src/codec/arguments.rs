@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use leveret_amqp_codec::{FieldTable, FieldValue};
-use leveret_bytes::ClusterFeature;
+use leveret_bytes::{ClusterFeature, GroupId};
 
 use crate::command::{DeclareExchange, DeclareQueue, DelayChoices, QueueChoices};
 use crate::model::Arguments;
@@ -120,7 +120,7 @@ impl DeclareExchange {
         if let Some(group) = group {
             let arguments = &mut declare.to_mut().arguments;
             *arguments = arguments.without(DELAY_GROUP);
-            arguments.insert(DELAY_GROUP, FieldValue::UnsignedInt(*group));
+            arguments.insert(DELAY_GROUP, FieldValue::UnsignedInt(group.0));
         }
         if *outlives_bindings {
             declare.to_mut().arguments.insert(DELAY_OUTLIVES, true);
@@ -252,7 +252,9 @@ pub(crate) fn delay_choices(written: &DeclareExchange) -> DelayChoices {
         .and_then(FieldValue::as_integer);
     DelayChoices {
         given: read_given(&written.arguments),
-        group: group.and_then(|group| u32::try_from(group).ok()),
+        group: group
+            .and_then(|group| u32::try_from(group).ok())
+            .map(GroupId),
         outlives_bindings: written.arguments.contains(DELAY_OUTLIVES),
     }
 }

@@ -22,6 +22,7 @@ mod tests;
 
 use std::borrow::Cow;
 
+use leveret_bytes::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -31,7 +32,7 @@ use crate::command::{ChangeNode, Command, DelayChoices, QueueChoices};
 pub(crate) const COMMAND_VERSION: u32 = 1;
 
 /// [`Command::NoOp`] is written as the join of this node, which no cluster has.
-pub(crate) const NO_NODE: ChangeNode = ChangeNode { node: 0 };
+pub(crate) const NO_NODE: ChangeNode = ChangeNode { node: NodeId(0) };
 
 /// Why a command could not be decoded.
 #[derive(Debug, thiserror::Error)]

@@ -5,11 +5,12 @@
 
 use std::borrow::Cow;
 
+use leveret_bytes::QueueId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::command::{ClearGlobalParameter, Command, SetGlobalParameter, SetParameter};
-use crate::model::{Name, QueueId};
+use crate::model::Name;
 use crate::paused_links::PAUSED_LINK;
 use crate::placement::PlacementChange;
 use crate::refusal::Refusal;
@@ -151,9 +152,9 @@ fn read_placement(value: &Value) -> Result<Command, Refusal> {
 }
 
 fn read_pause(value: &Value) -> Result<Command, Refusal> {
-    let (queue, is_paused) = <(u64, bool)>::deserialize(value)
+    let (queue, is_paused) = <(QueueId, bool)>::deserialize(value)
         .map_err(|_| Refusal::precondition("a pause must name a queue"))?;
-    Ok(Command::set_paused(QueueId(queue), is_paused))
+    Ok(Command::set_paused(queue, is_paused))
 }
 
 fn read_session(set: &SetParameter) -> Result<Command, Refusal> {

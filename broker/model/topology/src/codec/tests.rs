@@ -2,11 +2,12 @@
 //!
 //! `captures/write_commands.rs`, linked with the crates of f5272a5a, has written the captured file.
 
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use serde_json::{from_value, json};
 
 use crate::{
-    DeclareExchange, DeclareQueue, Given, Outcome, PlacementChange, QueueId, Refusal,
-    SessionChange, Topology, *,
+    DeclareExchange, DeclareQueue, Given, Outcome, PlacementChange, Refusal, SessionChange,
+    Topology, *,
 };
 
 include!("../../captures/replay.rs");
@@ -115,7 +116,7 @@ fn reserved_names_decode_to_their_variants_and_fields() {
     exchange.arguments.insert("x-delayed-type", "direct");
     exchange.choices = DelayChoices {
         given,
-        group: Some(2),
+        group: Some(GroupId(2)),
         outlives_bindings: true,
     };
     let decoded = Vec::from_iter(captured().map(|(_, entry)| decode(entry)));
@@ -124,7 +125,7 @@ fn reserved_names_decode_to_their_variants_and_fields() {
         Command::DeclareQueue(restored),
         Command::DeclareExchange(exchange),
         Command::SetClusterVersion(4),
-        Command::ChangePlacement(PlacementChange::MarkAbsent { node: 2 }),
+        Command::ChangePlacement(PlacementChange::MarkAbsent { node: NodeId(2) }),
         Command::PauseQueue(QueueId(11)),
         Command::change_session(&"/".into(), &"client".into(), 5, SessionChange::Expire),
         Command::SetShovelPosition(ShovelId::new("/", "s"), json!({"next": 4})),

@@ -3,6 +3,8 @@
 //! The command carries these choices, so a queue is the same on all nodes, whatever their own
 //! settings are.
 
+use leveret_bytes::GroupId;
+
 use super::{Command, DeclareExchange, DeclareQueue};
 use crate::compatibility::QuorumRules;
 use crate::model::Name;
@@ -29,7 +31,7 @@ pub struct DelayChoices {
     /// The settings of a queue in a backup. They count only with `keep_existing`.
     pub given: Option<Given>,
     /// The queue's group. A cluster refuses a delayed exchange without one.
-    pub group: Option<u32>,
+    pub group: Option<GroupId>,
     /// An auto-delete exchange outlives its last binding while the queue has messages.
     pub outlives_bindings: bool,
 }
@@ -68,7 +70,7 @@ impl DeclareQueue {
 
 impl DeclareExchange {
     /// A copy that names the group of its delay queue or history queue, if it has one.
-    pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<DeclareExchange> {
+    pub fn with_delay_group(&self, group: impl FnOnce() -> GroupId) -> Option<DeclareExchange> {
         self.own_queue().map(|_| {
             let mut exchange = self.clone();
             exchange.choices.group = Some(group());

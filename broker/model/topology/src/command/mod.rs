@@ -6,6 +6,7 @@
 mod declares;
 pub(crate) mod payloads;
 
+use leveret_bytes::{GroupId, QueueId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -13,7 +14,7 @@ pub use self::declares::{DelayChoices, QueueChoices};
 pub(crate) use self::payloads::*;
 use crate::codec::parameters::ShovelId;
 use crate::expectation::Expectation;
-use crate::model::{Name, QueueId};
+use crate::model::Name;
 use crate::paused_links::LinkId;
 use crate::placement::PlacementChange;
 use crate::placement::moves::MoveChange;
@@ -46,7 +47,7 @@ pub enum Command {
         /// The queue.
         queue: QueueId,
         /// The durable base group that gets the queue if it is to be on every node.
-        group: u32,
+        group: GroupId,
     },
     /// Makes an exchange durable. It needs cluster version 10.
     MakeExchangeDurable {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use leveret_amqp_codec::FieldTable;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId, QueueId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -11,9 +11,7 @@ use super::{DelayChoices, QueueChoices};
 #[cfg(doc)]
 use crate::Command;
 use crate::access::PasswordHash;
-use crate::model::{
-    Arguments, Author, Binding, BindingId, Destination, Key, Name, OwnerId, QueueId,
-};
+use crate::model::{Arguments, Author, Binding, BindingId, Destination, Key, Name, OwnerId};
 use crate::policy::ApplyTo;
 use crate::state::VHost;
 
@@ -129,9 +127,9 @@ impl From<(&Name, &Binding)> for ChangeBinding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Placement {
     /// The group of a queue that is not mirrored.
-    pub local: u32,
+    pub local: GroupId,
     /// The group of a mirrored queue.
-    pub mirrored: u32,
+    pub mirrored: GroupId,
 }
 
 /// See [`Command::DeclareQueue`].
@@ -455,7 +453,7 @@ pub struct ClearGlobalParameter {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeUp {
     /// The node's id.
-    pub node: u64,
+    pub node: NodeId,
     /// The node's name, `name@host`.
     pub name: Name,
     /// The node's boot number, 48 bits.
@@ -473,7 +471,7 @@ pub struct NodeUp {
     /// The cluster's initial members, by id. The first `NodeUp` of any node registers them all.
     /// Later values are ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub founders: BTreeMap<u64, Name>,
+    pub founders: BTreeMap<NodeId, Name>,
 }
 
 fn is_zero(epoch: &u16) -> bool {
@@ -484,7 +482,7 @@ fn is_zero(epoch: &u16) -> bool {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FormGroup {
     /// The group.
-    pub group: u32,
+    pub group: GroupId,
     /// The group's next generation. Any other value makes the command a no-op, because the group
     /// was already recreated.
     pub generation: u32,
@@ -496,7 +494,7 @@ pub struct FormGroup {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeDown {
     /// The node's id.
-    pub node: u64,
+    pub node: NodeId,
     /// The boot number of the process that is marked down.
     #[serde(rename = "incarnation")]
     pub boot: u64,
@@ -506,7 +504,7 @@ pub struct NodeDown {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AdmitNode {
     /// The new node's id, which must exceed all earlier ids.
-    pub node: u64,
+    pub node: NodeId,
     /// The node's name, `name@host`, which no other member may have.
     pub name: Name,
     /// The node's cluster address, `name@host:port`.
@@ -520,14 +518,14 @@ pub struct AdmitNode {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ChangeNode {
     /// The node's id.
-    pub node: u64,
+    pub node: NodeId,
 }
 
 /// See [`Command::SetMaintenance`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SetMaintenance {
     /// The node's id.
-    pub node: u64,
+    pub node: NodeId,
     /// Whether the node is drained.
     pub on: bool,
     /// Refuses the command if one of these voters is drained too and the rest are not a majority.
@@ -540,7 +538,7 @@ pub struct SetMaintenance {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct OtherVoters {
     /// The ids of the reachable voters.
-    pub heard: Vec<u64>,
+    pub heard: Vec<NodeId>,
     /// The total number of voters, including the node itself and unreachable ones.
     pub of: u64,
 }

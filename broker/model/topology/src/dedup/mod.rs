@@ -8,12 +8,13 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
+use leveret_bytes::QueueId;
 use rustc_hash::FxHashMap;
 
 pub(crate) use self::route::{RouteGraph, Vertex};
 use self::rules::QueueRule;
 pub(crate) use self::rules::check_exchange;
-use crate::model::{ExchangeInfo, ExchangePlugin, Name, QueueId, QueueInfo};
+use crate::model::{ExchangeInfo, ExchangePlugin, Name, QueueInfo};
 use crate::outcome::Outcome;
 use crate::pattern::Requirement;
 use crate::policy::Effective;

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
+
 use super::rules::exchange_rule;
 use super::{DedupRule, exchange_id};
 use crate::budget::{Budget, Interruption};
-use crate::model::{QueueId, QueueInfo};
+use crate::model::QueueInfo;
 use crate::state::VHost;
 
 /// The steps of following one edge.

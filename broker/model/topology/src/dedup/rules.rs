@@ -3,10 +3,11 @@
 //! argument.
 
 use leveret_amqp_codec::FieldValue;
+use leveret_bytes::QueueId;
 
 use super::{DedupBy, DedupRule};
 use crate::command::{Command, DeclareExchange};
-use crate::model::{ExchangeInfo, ExchangePlugin, QueueId, QueueInfo, QueueType, Resource};
+use crate::model::{ExchangeInfo, ExchangePlugin, QueueInfo, QueueType, Resource};
 use crate::policy::Effective;
 use crate::refusal::Refusal;
 use crate::setting::{self, CACHE_PERSISTENCE, CACHE_SIZE, CACHE_TTL, Setting};

@@ -11,6 +11,7 @@ mod tests;
 use std::borrow::Cow;
 
 use leveret_amqp_codec::{FieldValue, ReplyCode};
+use leveret_bytes::GroupId;
 
 pub use self::retry::DelayedRetry;
 pub(crate) use self::retry::validate_retry;
@@ -34,7 +35,7 @@ const QUEUE_PREFIX: &str = "amq.delayed.";
 /// The longest name of a delayed exchange, so that its queue's name is a short string.
 const NAME_BYTES_MAX: usize = 255 - QUEUE_PREFIX.len();
 /// The group that every standalone node has.
-const FIRST_LOCAL_GROUP: u32 = 1;
+const FIRST_LOCAL_GROUP: GroupId = GroupId(1);
 
 /// The delay in milliseconds that a value of [`DELAY_HEADER`] asks for. As in RabbitMQ's plugin, it
 /// may be an integer, a float or a string, and a value below 1 means no delay. The plugin also routes

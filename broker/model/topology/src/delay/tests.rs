@@ -51,7 +51,7 @@ fn routing_ends_at_the_delay_queue_only_for_a_valid_delay() {
 fn delay_queue_lives_as_long_as_its_exchange_and_takes_no_policy() {
     let mut state = State::new();
     state.apply(policy("before", ".*", json!({"expires": 5})));
-    state.apply(later("direct").with_delay_group(|| 3).unwrap());
+    state.apply(later("direct").with_delay_group(|| GroupId(3)).unwrap());
     state.apply(policy("after", ".*", json!({"message-ttl": 5})));
     let restored = Topology::restore(&state.topology.snapshot()).unwrap();
     for topology in [&state.topology, &restored] {
@@ -59,7 +59,7 @@ fn delay_queue_lives_as_long_as_its_exchange_and_takes_no_policy() {
         assert_eq!(info.type_name(), "x-delayed-message");
         assert_eq!((info.kind, info.arguments.len()), (ExchangeType::Direct, 1));
         let queue = topology.queue("/", QUEUE).unwrap();
-        assert_eq!((queue.group, &queue.policy), (3, &None));
+        assert_eq!((queue.group, &queue.policy), (GroupId(3), &None));
     }
     let (vhost, name) = (Name::from("/"), Name::from(QUEUE));
     let delete = DeleteQueue {
@@ -114,7 +114,10 @@ fn cluster_below_version_5_refuses_the_type_and_the_keys() {
     state.apply(serde_json::from_value::<Command>(up).unwrap());
     state.apply(Command::SetClusterVersion(4));
     let commands: [Command; 2] = [
-        later("direct").with_delay_group(|| 256).unwrap().into(),
+        later("direct")
+            .with_delay_group(|| GroupId(256))
+            .unwrap()
+            .into(),
         policy("p", ".*", json!({"delayed-retry-min": 5})).into(),
     ];
     for command in &commands {

@@ -13,7 +13,7 @@ mod settings;
 pub use arguments::Arguments;
 pub use binding::{Author, Binding, BindingId, Destination};
 pub use exchange::{ExchangeInfo, ExchangeType};
-pub use name::{Key, Name, OwnerId, QueueId, Resource, ResourceKind, strip_cr_lf};
+pub use name::{Key, Name, OwnerId, Resource, ResourceKind, strip_cr_lf};
 pub use node::{ForgottenNode, Formed, NodeInfo, NodeState};
 pub use plugin::ExchangePlugin;
 pub(crate) use plugin::PluginRecord;

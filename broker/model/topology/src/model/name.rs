@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leveret_bytes::NodeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The name of a vhost, queue, exchange, user or policy: UTF-8, cheap to clone.
@@ -180,18 +181,6 @@ impl<'de> Deserialize<'de> for Key {
     }
 }
 
-/// A queue's id: the index of the command that created it. It is never reused, even for a queue of
-/// the same name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct QueueId(pub u64);
-
-impl fmt::Display for QueueId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
 /// The id of a connection that owns exclusive queues. The caller assigns it, in a cluster with
 /// [`OwnerId::of_node`], and never reuses it. Its JSON form is 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -200,14 +189,14 @@ pub struct OwnerId(pub u128);
 impl OwnerId {
     /// Builds an id from 16 bits of the node id, 48 bits of the boot number, and a number that is
     /// unique within that boot.
-    pub fn of_node(node: u64, boot: u64, number: u64) -> OwnerId {
-        let high = node << 48 | boot & ((1 << 48) - 1);
+    pub fn of_node(node: NodeId, boot: u64, number: u64) -> OwnerId {
+        let high = node.0 << 48 | boot & ((1 << 48) - 1);
         OwnerId(u128::from(high) << 64 | u128::from(number))
     }
 
     /// The node.
-    pub fn node(self) -> u64 {
-        (self.0 >> 112) as u64
+    pub fn node(self) -> NodeId {
+        NodeId((self.0 >> 112) as u64)
     }
 
     /// The boot number of the node's process.

@@ -1,6 +1,6 @@
 //! A node of a cluster.
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{MemberId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::Name;
@@ -22,7 +22,7 @@ pub enum NodeState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     /// The node's id, which is never reused.
-    pub id: u64,
+    pub id: NodeId,
     /// The node's name, `name@host`.
     pub name: Name,
     /// The latest boot number that the node reported.
@@ -69,7 +69,7 @@ pub struct Formed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgottenNode {
     /// The node's id.
-    pub id: u64,
+    pub id: NodeId,
     /// The node's name, which a new node may reuse.
     pub name: Name,
     /// The node's disk id.

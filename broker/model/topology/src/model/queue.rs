@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, QueueId};
 use serde::{Deserialize, Serialize};
 
-use super::{Arguments, EffectiveQueueSettings, Name, OwnerId, QueueId, Resource};
+use super::{Arguments, EffectiveQueueSettings, Name, OwnerId, Resource};
 use crate::policy::Declared;
 
 /// A queue's declared type. Classic and quorum queues share one implementation. The type is kept
@@ -92,7 +93,7 @@ pub struct QueueInfo {
     /// actual replicas.
     pub mirrored: bool,
     /// The group that holds its messages.
-    pub group: u32,
+    pub group: GroupId,
     /// The declared arguments.
     pub arguments: Arguments,
     pub(crate) marks: Marks,

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::model::{ExchangeInfo, QueueId, QueueInfo};
+use leveret_bytes::{GroupId, QueueId};
+
+use crate::model::{ExchangeInfo, QueueInfo};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
@@ -13,7 +15,7 @@ impl Topology {
         &mut self,
         index: u64,
         id: QueueId,
-        base: u32,
+        base: GroupId,
     ) -> Outcome {
         let mut outcome = Outcome::default();
         let queue = self.queue_by_id(id).cloned();

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::{GroupId, NodeId};
+
 use crate::command::{
     AdmitNode, ChangeNode, FormGroup, NodeDown, NodeUp, OtherVoters, SetMaintenance,
 };
@@ -34,7 +36,7 @@ fn other_disk(name: &str) -> String {
 }
 
 /// A node that has not come up yet.
-pub(crate) fn unseen(id: u64, name: &Name, state: NodeState) -> NodeInfo {
+pub(crate) fn unseen(id: NodeId, name: &Name, state: NodeState) -> NodeInfo {
     NodeInfo {
         id,
         name: name.clone(),
@@ -55,7 +57,7 @@ impl Topology {
     }
 
     /// A node.
-    pub fn node(&self, id: u64) -> Option<&NodeInfo> {
+    pub fn node(&self, id: NodeId) -> Option<&NodeInfo> {
         self.nodes.get(&id)
     }
 
@@ -65,13 +67,13 @@ impl Topology {
     }
 
     /// Looks up a removed node.
-    pub fn forgotten_node(&self, id: u64) -> Option<&ForgottenNode> {
+    pub fn forgotten_node(&self, id: NodeId) -> Option<&ForgottenNode> {
         self.forgotten.get(&id)
     }
 
     /// The largest id of any current or removed node in the metadata.
-    pub fn last_node(&self) -> u64 {
-        let last = |ids: Option<&u64>| ids.copied().unwrap_or(0);
+    pub fn last_node(&self) -> NodeId {
+        let last = |ids: Option<&NodeId>| ids.copied().unwrap_or(NodeId(0));
         last(self.nodes.keys().next_back()).max(last(self.forgotten.keys().next_back()))
     }
 
@@ -122,7 +124,7 @@ impl Topology {
 
     /// Registers the initial members at bootstrap. They all vote from the start, so even one that
     /// never starts must be recorded to be removable.
-    fn found(&mut self, founders: &BTreeMap<u64, Name>) {
+    fn found(&mut self, founders: &BTreeMap<NodeId, Name>) {
         if self.nodes.is_empty() && self.forgotten.is_empty() {
             let members = founders
                 .iter()
@@ -287,7 +289,7 @@ impl Topology {
     }
 
     /// The last recreation of a group, or `None` if the group is in its first generation.
-    pub fn formed(&self, group: u32) -> Option<&Formed> {
+    pub fn formed(&self, group: GroupId) -> Option<&Formed> {
         self.formed.get(&group)
     }
 
@@ -329,7 +331,7 @@ impl Topology {
 mod tests {
     use std::collections::BTreeMap;
 
-    use leveret_bytes::MemberId;
+    use leveret_bytes::{GroupId, MemberId, NodeId};
 
     use crate::command::{
         AdmitNode, ChangeNode, Command, DeclareQueue, NodeDown, NodeUp, OtherVoters, SetMaintenance,
@@ -337,7 +339,7 @@ mod tests {
     use crate::model::{NodeState, OwnerId};
     use crate::state::Topology;
 
-    fn up(node: u64, boot: u64) -> Command {
+    fn up(node: NodeId, boot: u64) -> Command {
         Command::NodeUp(NodeUp {
             node,
             name: "leveret@host".into(),
@@ -365,7 +367,7 @@ mod tests {
         let owners = [(1, 7, 1), (1, 7, 2), (1, 8, 1), (2, 7, 1)];
         for (index, (node, boot, number)) in (2..).zip(owners) {
             let declare = DeclareQueue {
-                exclusive_owner: Some(OwnerId::of_node(node, boot, number)),
+                exclusive_owner: Some(OwnerId::of_node(NodeId(node), boot, number)),
                 ..DeclareQueue::new("/", &format!("q{index}"))
             };
             Command::from(declare).apply(&mut topology, index).unwrap();
@@ -382,7 +384,10 @@ mod tests {
     #[test]
     fn node_down_deletes_its_exclusive_queues() {
         let mut topology = with_queues();
-        let down = Command::NodeDown(NodeDown { node: 1, boot: 7 });
+        let down = Command::NodeDown(NodeDown {
+            node: NodeId(1),
+            boot: 7,
+        });
         let outcome = down.apply(&mut topology, 10).unwrap();
         assert_eq!(outcome.queues_deleted.len(), 2);
         assert_eq!(names(&topology), ["q4", "q5"]);
@@ -397,79 +402,100 @@ mod tests {
                 command.apply(&mut topology, index).unwrap();
             }
             let declare = DeclareQueue {
-                exclusive_owner: Some(OwnerId::of_node(1, boot, 9)),
+                exclusive_owner: Some(OwnerId::of_node(NodeId(1), boot, 9)),
                 ..DeclareQueue::new("/", &format!("late{index}"))
             };
             let command = Command::from(declare);
             command.apply(&mut topology, index + 1).is_ok()
         };
-        let down = NodeDown { node: 1, boot: 8 };
-        assert!(late(10, 8, Some(up(1, 8))));
+        let down = NodeDown {
+            node: NodeId(1),
+            boot: 8,
+        };
+        assert!(late(10, 8, Some(up(NodeId(1), 8))));
         assert!(!late(12, 7, None));
         assert!(!late(14, 8, Some(Command::NodeDown(down))));
         // The node was still running, and announces itself again.
-        assert!(late(16, 8, Some(up(1, 8))));
+        assert!(late(16, 8, Some(up(NodeId(1), 8))));
         assert_eq!(names(&topology), ["late16", "q5"]);
     }
 
     #[test]
     fn restart_deletes_exclusive_queues_of_earlier_boots() {
         let mut topology = with_queues();
-        up(1, 8).apply(&mut topology, 10).unwrap();
+        up(NodeId(1), 8).apply(&mut topology, 10).unwrap();
         assert_eq!(names(&topology), ["q4", "q5"]);
-        assert!(topology.node(1).is_some_and(|n| n.up));
+        assert!(topology.node(NodeId(1)).is_some_and(|n| n.up));
         // A late `NodeUp` of an earlier boot is ignored.
-        assert!(!up(1, 7).apply(&mut topology, 11).unwrap().changed);
-        assert_eq!(topology.node(1).map(|n| n.boot), Some(8));
+        assert!(!up(NodeId(1), 7).apply(&mut topology, 11).unwrap().changed);
+        assert_eq!(topology.node(NodeId(1)).map(|n| n.boot), Some(8));
         // A late `NodeDown` of an earlier boot is ignored.
-        let late = Command::NodeDown(NodeDown { node: 1, boot: 7 });
+        let late = Command::NodeDown(NodeDown {
+            node: NodeId(1),
+            boot: 7,
+        });
         assert!(!late.apply(&mut topology, 11).unwrap().changed);
-        assert!(topology.node(1).is_some_and(|n| n.up));
-        assert!(!up(1, 8).apply(&mut topology, 12).unwrap().changed);
+        assert!(topology.node(NodeId(1)).is_some_and(|n| n.up));
+        assert!(!up(NodeId(1), 8).apply(&mut topology, 12).unwrap().changed);
     }
 
     #[test]
     fn initial_members_are_registered_before_they_start() {
         let mut topology = Topology::new();
-        let said = |node, founders: &[u64]| {
-            let name = |id: &u64| (*id, format!("n{id}@h").as_str().into());
+        let said = |node, founders: &[NodeId]| {
+            let name = |id: &NodeId| (*id, format!("n{id}@h").as_str().into());
             Command::NodeUp(NodeUp {
                 node,
                 name: format!("n{node}@h").as_str().into(),
                 boot: 7,
-                disk: node,
+                disk: node.0,
                 address: "".into(),
                 epoch: 0,
                 founders: founders.iter().map(name).collect(),
             })
         };
-        said(2, &[1, 2, 3]).apply(&mut topology, 1).unwrap();
-        said(1, &[1, 2, 3, 4]).apply(&mut topology, 2).unwrap();
+        said(NodeId(2), &[NodeId(1), NodeId(2), NodeId(3)])
+            .apply(&mut topology, 1)
+            .unwrap();
+        said(NodeId(1), &[NodeId(1), NodeId(2), NodeId(3), NodeId(4)])
+            .apply(&mut topology, 2)
+            .unwrap();
         let nodes = topology.nodes().map(|n| (n.id, n.up, n.state));
         let members = [(1, true), (2, true), (3, false)];
         let members = members.map(|(id, up)| (id, up, NodeState::Member));
+        let members = members.map(|(id, up, state)| (NodeId(id), up, state));
         assert_eq!(nodes.collect::<Vec<_>>(), members);
         // Node 3 lost its disk before it announced itself, so it must join as a new node.
-        assert!(admit(4, "n3@h", 33).apply(&mut topology, 3).is_err());
-        let lost = ChangeNode { node: 3 };
+        assert!(
+            admit(NodeId(4), "n3@h", 33)
+                .apply(&mut topology, 3)
+                .is_err()
+        );
+        let lost = ChangeNode { node: NodeId(3) };
         Command::ForgetNode(lost.clone())
             .apply(&mut topology, 4)
             .unwrap();
         Command::NodeRemoved(lost).apply(&mut topology, 5).unwrap();
-        assert!(said(3, &[1, 2, 3]).apply(&mut topology, 6).is_err());
-        admit(4, "n3@h", 33).apply(&mut topology, 7).unwrap();
+        assert!(
+            said(NodeId(3), &[NodeId(1), NodeId(2), NodeId(3)])
+                .apply(&mut topology, 6)
+                .is_err()
+        );
+        admit(NodeId(4), "n3@h", 33)
+            .apply(&mut topology, 7)
+            .unwrap();
     }
 
     #[test]
     fn nodes_are_in_the_snapshot() {
         let mut topology = with_queues();
-        up(3, 9).apply(&mut topology, 10).unwrap();
+        up(NodeId(3), 9).apply(&mut topology, 10).unwrap();
         let again = Topology::restore(&topology.snapshot()).unwrap();
-        assert_eq!(again.node(3), topology.node(3));
+        assert_eq!(again.node(NodeId(3)), topology.node(NodeId(3)));
         assert_eq!(again.snapshot(), topology.snapshot());
     }
 
-    fn admit(node: u64, name: &str, disk: u64) -> Command {
+    fn admit(node: NodeId, name: &str, disk: u64) -> Command {
         Command::AdmitNode(AdmitNode {
             node,
             name: name.into(),
@@ -481,58 +507,76 @@ mod tests {
     #[test]
     fn removed_node_cannot_rejoin_with_its_id_or_disk() {
         let mut topology = with_queues();
-        up(1, 7).apply(&mut topology, 10).unwrap();
+        up(NodeId(1), 7).apply(&mut topology, 10).unwrap();
         assert!(
-            admit(4, "d@h", 40)
+            admit(NodeId(4), "d@h", 40)
                 .apply(&mut topology, 11)
                 .unwrap()
                 .changed
         );
         assert!(
-            !admit(5, "d@h", 40)
+            !admit(NodeId(5), "d@h", 40)
                 .apply(&mut topology, 12)
                 .unwrap()
                 .changed
         );
-        let other = admit(5, "d@h", 41).apply(&mut topology, 13).unwrap_err();
+        let other = admit(NodeId(5), "d@h", 41)
+            .apply(&mut topology, 13)
+            .unwrap_err();
         assert!(other.text.contains("forget_cluster_node d@h"), "{other}");
-        assert!(admit(4, "e@h", 50).apply(&mut topology, 14).is_err());
-        let node = ChangeNode { node: 4 };
+        assert!(
+            admit(NodeId(4), "e@h", 50)
+                .apply(&mut topology, 14)
+                .is_err()
+        );
+        let node = ChangeNode { node: NodeId(4) };
         Command::NodeJoined(node.clone())
             .apply(&mut topology, 15)
             .unwrap();
-        assert_eq!(topology.node(4).unwrap().state, NodeState::Member);
+        assert_eq!(topology.node(NodeId(4)).unwrap().state, NodeState::Member);
         // Only a leaving node can be removed.
         let removed = Command::NodeRemoved(node.clone());
         assert!(!removed.apply(&mut topology, 16).unwrap().changed);
         Command::ForgetNode(node).apply(&mut topology, 17).unwrap();
-        assert!(admit(5, "d@h", 41).apply(&mut topology, 18).is_err());
+        assert!(
+            admit(NodeId(5), "d@h", 41)
+                .apply(&mut topology, 18)
+                .is_err()
+        );
         assert!(removed.apply(&mut topology, 19).unwrap().changed);
-        assert!(topology.node(4).is_none());
+        assert!(topology.node(NodeId(4)).is_none());
         let again = Topology::restore(&topology.snapshot()).unwrap();
         assert_eq!(again.snapshot(), topology.snapshot());
-        assert_eq!(again.last_node(), 4);
+        assert_eq!(again.last_node(), NodeId(4));
         // The name can be reused, but neither the node id nor the disk id.
-        assert!(up(4, 9).apply(&mut topology, 20).is_err());
-        assert!(admit(5, "d@h", 40).apply(&mut topology, 21).is_err());
-        assert!(admit(4, "d@h", 41).apply(&mut topology, 22).is_err());
+        assert!(up(NodeId(4), 9).apply(&mut topology, 20).is_err());
         assert!(
-            admit(5, "d@h", 41)
+            admit(NodeId(5), "d@h", 40)
+                .apply(&mut topology, 21)
+                .is_err()
+        );
+        assert!(
+            admit(NodeId(4), "d@h", 41)
+                .apply(&mut topology, 22)
+                .is_err()
+        );
+        assert!(
+            admit(NodeId(5), "d@h", 41)
                 .apply(&mut topology, 23)
                 .unwrap()
                 .changed
         );
-        let last = Command::ForgetNode(ChangeNode { node: 1 });
+        let last = Command::ForgetNode(ChangeNode { node: NodeId(1) });
         assert!(last.apply(&mut topology, 24).is_err());
     }
 
     #[test]
     fn removal_can_be_cancelled_until_it_completes() {
         let mut topology = Topology::new();
-        let state = |topology: &Topology| topology.node(2).map(|node| node.state);
-        up(1, 7).apply(&mut topology, 1).unwrap();
-        up(2, 7).apply(&mut topology, 2).unwrap();
-        let node = ChangeNode { node: 2 };
+        let state = |topology: &Topology| topology.node(NodeId(2)).map(|node| node.state);
+        up(NodeId(1), 7).apply(&mut topology, 1).unwrap();
+        up(NodeId(2), 7).apply(&mut topology, 2).unwrap();
+        let node = ChangeNode { node: NodeId(2) };
         let (forget, keep) = (
             Command::ForgetNode(node.clone()),
             Command::KeepNode(node.clone()),
@@ -556,26 +600,26 @@ mod tests {
     #[test]
     fn concurrent_drains_leave_a_majority() {
         let mut topology = Topology::new();
-        for node in 1..=3 {
-            up(node, 7).apply(&mut topology, node).unwrap();
+        for node in (1..=3).map(NodeId) {
+            up(node, 7).apply(&mut topology, node.0).unwrap();
         }
         // Each drain was proposed without knowledge of the others.
         let drain = |node| {
-            let heard = (1..=3).filter(|other| *other != node).collect();
+            let heard = (1..=3).map(NodeId).filter(|other| *other != node).collect();
             Command::SetMaintenance(SetMaintenance {
                 node,
                 on: true,
                 beside: Some(OtherVoters { heard, of: 3 }),
             })
         };
-        drain(2).apply(&mut topology, 4).unwrap();
-        for node in [1, 3] {
+        drain(NodeId(2)).apply(&mut topology, 4).unwrap();
+        for node in [1, 3].map(NodeId) {
             let refused = drain(node).apply(&mut topology, 5).unwrap_err();
             assert!(refused.text.contains("is drained too"), "{refused}");
             assert!(topology.node(node).is_some_and(|info| !info.maintenance));
         }
         let stop = Command::SetMaintenance(SetMaintenance {
-            node: 1,
+            node: NodeId(1),
             on: true,
             beside: None,
         });
@@ -585,16 +629,16 @@ mod tests {
     #[test]
     fn log_epoch_never_decreases() {
         let mut topology = Topology::new();
-        let said = |boot, epoch| match up(1, boot) {
+        let said = |boot, epoch| match up(NodeId(1), boot) {
             Command::NodeUp(up) => Command::NodeUp(NodeUp { epoch, ..up }),
             other => other,
         };
         for (index, (boot, epoch)) in (1..).zip([(7, 0), (8, 2), (8, 0), (9, 1)]) {
             said(boot, epoch).apply(&mut topology, index).unwrap();
         }
-        assert_eq!(topology.node(1).map(|n| n.epoch), Some(2));
+        assert_eq!(topology.node(NodeId(1)).map(|n| n.epoch), Some(2));
         let restored = Topology::restore(&topology.snapshot()).unwrap();
-        assert_eq!(restored.node(1).map(|n| n.epoch), Some(2));
+        assert_eq!(restored.node(NodeId(1)).map(|n| n.epoch), Some(2));
     }
 
     #[test]
@@ -602,7 +646,7 @@ mod tests {
         let mut topology = Topology::new();
         let form = |generation, members: &[u64]| {
             Command::FormGroup(crate::command::FormGroup {
-                group: 512,
+                group: GroupId(512),
                 generation,
                 members: members.iter().copied().map(MemberId).collect(),
             })
@@ -616,12 +660,12 @@ mod tests {
         assert!(changed(4, form(2, &[3])));
         let restored = Topology::restore(&topology.snapshot()).unwrap();
         for topology in [&topology, &restored] {
-            let formed = topology.formed(512).expect("formed");
+            let formed = topology.formed(GroupId(512)).expect("formed");
             assert_eq!(
                 (formed.generation, &formed.members[..]),
                 (2, &[MemberId(3)][..])
             );
-            assert!(topology.formed(513).is_none());
+            assert!(topology.formed(GroupId(513)).is_none());
         }
     }
 }

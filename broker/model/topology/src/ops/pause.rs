@@ -1,6 +1,8 @@
 //! Pauses and resumes a queue's deliveries. The queue's record gets a mark.
 
-use crate::model::{QueueId, QueueInfo};
+use leveret_bytes::QueueId;
+
+use crate::model::QueueInfo;
 use crate::ops::vhosts::no_such_vhost;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;

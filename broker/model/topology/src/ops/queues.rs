@@ -4,13 +4,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use leveret_amqp_codec::{FieldValue, ReplyCode};
+use leveret_bytes::{GroupId, QueueId};
 
 use crate::access::{Actor, Permission, Route};
 use crate::codec::arguments::take_queue_choices;
 use crate::command::{CloseConnection, DeclareQueue, DeleteQueue};
 use crate::delay::check_not_of_exchange;
 use crate::model::{
-    Arguments, EffectiveQueueSettings, Marks, OwnerId, QueueId, QueueInfo, QueueType, Resource,
+    Arguments, EffectiveQueueSettings, Marks, OwnerId, QueueInfo, QueueType, Resource,
 };
 use crate::ops::arguments::{
     check_equivalent_arguments, check_queue_arguments, inequivalent, queue_type,
@@ -272,7 +273,7 @@ impl VHost {
             auto_delete: declare.auto_delete,
             exclusive_owner: declare.exclusive_owner,
             mirrored: is_mirrored(kind, &declare.arguments, &settings),
-            group: 0,
+            group: GroupId(0),
             arguments: self.declared_arguments(declare),
             marks,
             declared_by: declare.user.clone(),

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::GroupId;
+
 use crate::model::QueueInfo;
 use crate::state::Topology;
 
 impl Topology {
     /// Assigns each queue, in the order of their ids, to the group that `group_of` returns. This is
     /// not a command: call it only on a state that no log has been applied to since it was copied.
-    pub fn regroup(&mut self, mut group_of: impl FnMut(&QueueInfo) -> u32) {
+    pub fn regroup(&mut self, mut group_of: impl FnMut(&QueueInfo) -> GroupId) {
         let mut queues: Vec<Arc<QueueInfo>> = self.queues().cloned().collect();
         queues.sort_unstable_by_key(|queue| queue.id);
         for before in queues {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{ADMISSIONS_MAX, PlacedGroup, PlacedReplica, ReplicaState};
@@ -20,7 +20,7 @@ pub enum PlacementChange {
     /// Records a node's configuration.
     Describe {
         /// The node's id.
-        node: u64,
+        node: NodeId,
         /// Its zone, or the empty name.
         zone: Name,
         /// Its default replica count.
@@ -29,80 +29,80 @@ pub enum PlacementChange {
     /// Sets whether a node is to hold no placed replica.
     Vacate {
         /// The node's id.
-        node: u64,
+        node: NodeId,
         /// The new value.
         vacated: bool,
     },
     /// Marks a node that is down as absent, until it announces itself again.
     MarkAbsent {
         /// The node's id.
-        node: u64,
+        node: NodeId,
     },
     /// Asks for a replica of a group on a node. See [`MemberRules`](super::MemberRules).
     Pin {
         /// The group's id.
-        group: u32,
+        group: GroupId,
         /// The node's id.
-        node: u64,
+        node: NodeId,
     },
     /// Asks that a node hold no replica of a group. See [`MemberRules`](super::MemberRules).
     Exclude {
         /// The group's id.
-        group: u32,
+        group: GroupId,
         /// The node's id.
-        node: u64,
+        node: NodeId,
     },
     /// Adds a member of the cluster to a group, under a new admission.
     Add {
         /// The group's id.
-        group: u32,
+        group: GroupId,
         /// The group's revision.
         revision: u64,
         /// The node's id.
-        node: u64,
+        node: NodeId,
     },
     /// Removes a node from a group, or cancels its addition. It cannot be undone.
     Remove {
         /// The group's id.
-        group: u32,
+        group: GroupId,
         /// The group's revision.
         revision: u64,
         /// The node's id.
-        node: u64,
+        node: NodeId,
     },
     /// The group's leader reports that its committed members are the group's targets.
     Settle {
         /// The group's id.
-        group: u32,
+        group: GroupId,
         /// The group's revision.
         revision: u64,
     },
     /// A node reports that its replica has a durable log.
     Started {
         /// The group's id.
-        group: u32,
+        group: GroupId,
         /// The node's id.
-        node: u64,
+        node: NodeId,
         /// The admission that the log belongs to.
         admission: u16,
     },
     /// Starts the group's next generation, empty, on `nodes`. Its messages are lost.
     Recreate {
         /// The group's id.
-        group: u32,
+        group: GroupId,
         /// The group's revision.
         revision: u64,
         /// The new voters, the first leader first.
-        nodes: Vec<u64>,
+        nodes: Vec<NodeId>,
     },
     /// Starts the group's next generation on one of its holders, with all that is in its log.
     Inherit {
         /// The group's id.
-        group: u32,
+        group: GroupId,
         /// The group's revision.
         revision: u64,
         /// The holder's id.
-        node: u64,
+        node: NodeId,
     },
 }
 
@@ -200,17 +200,22 @@ impl Topology {
         })
     }
 
-    fn raise_generation(&mut self, index: u64, group: u32, nodes: Vec<u64>) -> Result<(), Refusal> {
+    fn raise_generation(
+        &mut self,
+        index: u64,
+        group: GroupId,
+        nodes: Vec<NodeId>,
+    ) -> Result<(), Refusal> {
         let form = FormGroup {
             group,
             generation: self.formed(group).map_or(0, |f| f.generation) + 1,
             // Every release has stored node ids here. A placed group reads only its replicas.
-            members: nodes.into_iter().map(MemberId).collect(),
+            members: nodes.into_iter().map(|node| MemberId(node.0)).collect(),
         };
         self.apply_form_group(index, &form).map(drop)
     }
 
-    fn check_known(&self, node: u64) -> Result<(), Refusal> {
+    fn check_known(&self, node: NodeId) -> Result<(), Refusal> {
         if self.nodes.contains_key(&node) {
             Ok(())
         } else {
@@ -218,7 +223,7 @@ impl Topology {
         }
     }
 
-    fn placed_mut(&mut self, group: u32) -> Result<&mut PlacedGroup, Refusal> {
+    fn placed_mut(&mut self, group: GroupId) -> Result<&mut PlacedGroup, Refusal> {
         let placed = self.table.groups.get_mut(&group);
         placed.ok_or_else(|| Refusal::precondition(format!("group {group} is not a placed group")))
     }
@@ -227,7 +232,7 @@ impl Topology {
     fn revise(
         &mut self,
         index: u64,
-        (group, revision): (u32, u64),
+        (group, revision): (GroupId, u64),
         change: impl FnOnce(&Topology, &mut PlacedGroup) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         let mut placed = self.placed_mut(group)?.clone();
@@ -243,7 +248,7 @@ impl Topology {
     }
 
     /// The next admission of a node that may be added to a group: a full member, or a holder.
-    fn next_admission(&self, placed: &PlacedGroup, node: u64) -> Result<u16, Refusal> {
+    fn next_admission(&self, placed: &PlacedGroup, node: NodeId) -> Result<u16, Refusal> {
         let is_fit = |n: &&NodeInfo| n.state == NodeState::Member || placed.replica(node).is_some();
         let Some(info) = self.node(node).filter(is_fit) else {
             return Err(Refusal::precondition(format!(
@@ -259,7 +264,7 @@ impl Topology {
         }
     }
 
-    fn add_replica(&self, placed: &mut PlacedGroup, node: u64) -> Result<(), Refusal> {
+    fn add_replica(&self, placed: &mut PlacedGroup, node: NodeId) -> Result<(), Refusal> {
         if placed.replica(node).is_some() {
             return Err(Refusal::precondition("the node has a replica already"));
         }
@@ -273,7 +278,7 @@ impl Topology {
         Ok(())
     }
 
-    fn recreate(&self, placed: &mut PlacedGroup, nodes: &[u64]) -> Result<(), Refusal> {
+    fn recreate(&self, placed: &mut PlacedGroup, nodes: &[NodeId]) -> Result<(), Refusal> {
         if nodes.is_empty() || nodes.iter().collect::<BTreeSet<_>>().len() < nodes.len() {
             return Err(Refusal::precondition("a group needs distinct nodes"));
         }
@@ -286,7 +291,7 @@ impl Topology {
 }
 
 impl PlacedGroup {
-    fn remove(&mut self, node: u64) -> Result<(), Refusal> {
+    fn remove(&mut self, node: NodeId) -> Result<(), Refusal> {
         if self.voters().all(|voter| voter == node) {
             return Err(Refusal::precondition("the node has the only replica"));
         }

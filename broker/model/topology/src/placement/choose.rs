@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_bytes::ClusterFeature;
+use leveret_bytes::{ClusterFeature, GroupId, NodeId};
 
 use super::{
     InitialMember, MemberRules, PLACED_DURABLE, PLACED_TRANSIENT, PlacedGroup, PlacedReplica,
@@ -62,7 +62,7 @@ impl Topology {
         &'a self,
         class: &'a ReplicaClass,
         durable: bool,
-    ) -> impl Iterator<Item = (u32, &'a PlacedGroup)> {
+    ) -> impl Iterator<Item = (GroupId, &'a PlacedGroup)> {
         let ids = if durable {
             PLACED_DURABLE
         } else {
@@ -73,7 +73,7 @@ impl Topology {
     }
 
     /// Whether a majority of `nodes` is neither marked down nor drained, and so about to stop.
-    fn are_most_up(&self, nodes: impl Iterator<Item = u64>) -> bool {
+    fn are_most_up(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
         let avoids_drained = ClusterFeature::UndrainedPlacement.is_on(self);
         let stays = |node: &NodeInfo| node.up && !(avoids_drained && node.maintenance);
         let is_up = |node| self.nodes.get(&node).is_some_and(stays);
@@ -91,7 +91,7 @@ impl Topology {
         index: u64,
         declare: &DeclareQueue,
         class: Option<ReplicaClass>,
-    ) -> Option<u32> {
+    ) -> Option<GroupId> {
         let preferred = self.placed_group(declare.placement.mirrored);
         let base = preferred.map(|_| declare.placement.local);
         let durable = declare.durable && declare.exclusive_owner.is_none();
@@ -106,7 +106,7 @@ impl Topology {
         &self,
         declare: &DeclareQueue,
         class: Option<&ReplicaClass>,
-    ) -> Option<u32> {
+    ) -> Option<GroupId> {
         let class = class.filter(|_| ClusterFeature::PlannedMoves.is_on(self))?;
         let mut ids = self.groups_of(class, declare.durable).map(|(id, _)| id);
         ids.find(|id| *id == declare.placement.mirrored)
@@ -122,20 +122,20 @@ impl Topology {
         index: u64,
         class: ReplicaClass,
         durable: bool,
-        preferred: u32,
-    ) -> Option<u32> {
+        preferred: GroupId,
+    ) -> Option<GroupId> {
         self.choose_group_except(&[], index, class, durable, preferred)
     }
 
     /// Like [`Topology::choose_placed_group`], but returns none of the `excluded` groups.
     pub(super) fn choose_group_except(
         &mut self,
-        excluded: &[u32],
+        excluded: &[GroupId],
         index: u64,
         class: ReplicaClass,
         durable: bool,
-        preferred: u32,
-    ) -> Option<u32> {
+        preferred: GroupId,
+    ) -> Option<GroupId> {
         let whole = || {
             let all = self.groups_of(&class, durable);
             all.filter(|(_, group)| !group.is_reduced())
@@ -146,7 +146,7 @@ impl Topology {
         if is_complete && available().any(|(id, _)| id == preferred) {
             return Some(preferred);
         }
-        let by_queues = |id: &u32| self.queues_in(*id);
+        let by_queues = |id: &GroupId| self.queues_in(*id);
         let emptiest = available().map(|(id, _)| id).min_by_key(by_queues);
         if emptiest.is_some_and(|id| is_complete || self.queues_in(id) == 0) {
             return emptiest;
@@ -165,15 +165,15 @@ impl Topology {
         index: u64,
         class: ReplicaClass,
         durable: bool,
-        nodes: &[u64],
-    ) -> Option<u32> {
+        nodes: &[NodeId],
+    ) -> Option<GroupId> {
         let ids = if durable {
             PLACED_DURABLE
         } else {
             PLACED_TRANSIENT
         };
         let last = self.table.groups.range(ids.clone()).next_back();
-        let id = last.map_or(ids.start, |(last, _)| last + 1);
+        let id = last.map_or(ids.start, |(last, _)| last.plus(1));
         if nodes.is_empty() {
             return None;
         }
@@ -206,12 +206,12 @@ impl Topology {
         Some(id)
     }
 
-    pub(super) fn epoch_of(&self, node: u64) -> u16 {
+    pub(super) fn epoch_of(&self, node: NodeId) -> u16 {
         self.nodes.get(&node).map_or(0, |node| node.epoch)
     }
 
     /// Makes `nodes` the only voters of a group, each under a new admission.
-    pub(super) fn begin_generation(&self, group: &mut PlacedGroup, nodes: &[u64]) {
+    pub(super) fn begin_generation(&self, group: &mut PlacedGroup, nodes: &[NodeId]) {
         for replica in group.replicas.values_mut() {
             replica.state = ReplicaState::Removed;
         }
@@ -238,7 +238,7 @@ impl Topology {
     /// The nodes of a new group, its first leader first. Named nodes come first, then running
     /// ones, then those in the zones that the group uses least, then those with the fewest
     /// replicas.
-    pub(super) fn initial_nodes(&self, class: &ReplicaClass, durable: bool) -> Vec<u64> {
+    pub(super) fn initial_nodes(&self, class: &ReplicaClass, durable: bool) -> Vec<NodeId> {
         self.ranked_nodes(class, durable, &|_| 0)
     }
 
@@ -247,8 +247,8 @@ impl Topology {
         &self,
         class: &ReplicaClass,
         durable: bool,
-        unfitness: &dyn Fn(u64) -> u8,
-    ) -> Vec<u64> {
+        unfitness: &dyn Fn(NodeId) -> u8,
+    ) -> Vec<NodeId> {
         let groups = || {
             let ids = if durable {
                 PLACED_DURABLE

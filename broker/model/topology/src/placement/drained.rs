@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::NodeId;
+
 use crate::model::{NodeInfo, NodeState};
 use crate::refusal::Refusal;
 use crate::state::Topology;
@@ -14,14 +16,14 @@ impl Topology {
     /// Names the drained nodes of the first group that does not.
     pub(crate) fn check_drained_groups(
         &self,
-        node: u64,
+        node: NodeId,
         is_up: impl Fn(&NodeInfo) -> bool,
     ) -> Result<(), Refusal> {
         if !self.has_placement() {
             return Ok(());
         }
         let members = self.nodes().filter(|n| n.state != NodeState::Joining);
-        let base: BTreeSet<u64> = members.map(|n| n.id).collect();
+        let base: BTreeSet<NodeId> = members.map(|n| n.id).collect();
         let used = self
             .placed_groups()
             .filter(|(id, _)| self.queues_in(*id) > 0);

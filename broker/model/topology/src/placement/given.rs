@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
+use leveret_bytes::{ClusterFeature, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::ReplicaClass;
@@ -93,9 +93,9 @@ impl Topology {
     pub fn place_standalone_queues(
         &mut self,
         index: u64,
-        node: u64,
+        node: NodeId,
         default_replicas: Option<u8>,
-    ) -> Vec<(u64, u32)> {
+    ) -> Vec<(u64, GroupId)> {
         if !self.nodes.is_empty() {
             return Vec::new();
         }

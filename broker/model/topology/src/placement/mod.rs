@@ -24,7 +24,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use leveret_bytes::ClusterFeature;
+use leveret_bytes::{ClusterFeature, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub use self::change::PlacementChange;
@@ -35,9 +35,9 @@ use crate::model::{Name, NodeInfo, NodeState};
 use crate::state::Topology;
 
 /// The ids of placed groups of durable queues.
-pub const PLACED_DURABLE: Range<u32> = 288..512;
+pub const PLACED_DURABLE: Range<GroupId> = GroupId(288)..GroupId(512);
 /// The ids of placed groups of non-durable queues.
-pub const PLACED_TRANSIENT: Range<u32> = 544..768;
+pub const PLACED_TRANSIENT: Range<GroupId> = GroupId(544)..GroupId(768);
 /// How often one node can be added to one group. A Raft member id has nine bits for it.
 pub const ADMISSIONS_MAX: u16 = 511;
 
@@ -72,7 +72,7 @@ pub struct PlacedReplica {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitialMember {
     /// The node's id.
-    pub node: u64,
+    pub node: NodeId,
     /// The node's admission at that time.
     pub admission: u16,
     /// The node's log epoch at that time.
@@ -87,7 +87,7 @@ pub struct PlacedGroup {
     /// The index of the last command that changed the group's members or their states.
     pub revision: u64,
     /// Every node that is or was in the group, by id.
-    pub replicas: BTreeMap<u64, PlacedReplica>,
+    pub replicas: BTreeMap<NodeId, PlacedReplica>,
     /// The first voters. The first of them starts the first election.
     pub initial: Vec<InitialMember>,
     /// The only initial member began with the messages of its previous admission.
@@ -99,29 +99,29 @@ pub struct PlacedGroup {
 }
 
 impl PlacedGroup {
-    fn nodes_in(&self, states: &'static [ReplicaState]) -> impl Iterator<Item = u64> {
+    fn nodes_in(&self, states: &'static [ReplicaState]) -> impl Iterator<Item = NodeId> {
         let replicas = self.replicas.iter();
         replicas.filter_map(move |(node, r)| states.contains(&r.state).then_some(*node))
     }
 
     /// The nodes that run a replica, including those that are being added or removed.
-    pub fn holders(&self) -> impl Iterator<Item = u64> {
+    pub fn holders(&self) -> impl Iterator<Item = NodeId> {
         use ReplicaState::{Adding, Removing, Voter};
         self.nodes_in(&[Adding, Voter, Removing])
     }
 
     /// The nodes that are to vote once the group has settled.
-    pub fn targets(&self) -> impl Iterator<Item = u64> {
+    pub fn targets(&self) -> impl Iterator<Item = NodeId> {
         self.nodes_in(&[ReplicaState::Adding, ReplicaState::Voter])
     }
 
     /// The nodes that vote and stay.
-    pub fn voters(&self) -> impl Iterator<Item = u64> {
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.nodes_in(&[ReplicaState::Voter])
     }
 
     /// The replica that `node` runs, if it is a holder.
-    pub fn replica(&self, node: u64) -> Option<&PlacedReplica> {
+    pub fn replica(&self, node: NodeId) -> Option<&PlacedReplica> {
         let replica = self.replicas.get(&node);
         replica.filter(|replica| replica.state != ReplicaState::Removed)
     }
@@ -156,13 +156,13 @@ impl NodePlacement {
 /// The placed groups and the nodes' placement settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupTable {
-    groups: BTreeMap<u32, PlacedGroup>,
-    nodes: BTreeMap<u64, NodePlacement>,
+    groups: BTreeMap<GroupId, PlacedGroup>,
+    nodes: BTreeMap<NodeId, NodePlacement>,
     #[serde(default, skip_serializing_if = "moves::Moves::is_empty")]
     pub(crate) moves: moves::Moves,
     /// The number of queues in each group. A snapshot's queues restore it.
     #[serde(skip)]
-    queues: BTreeMap<u32, u64>,
+    queues: BTreeMap<GroupId, u64>,
 }
 
 impl GroupTable {
@@ -171,7 +171,7 @@ impl GroupTable {
     }
 
     /// Counts a queue that was created in, or deleted from, `group`.
-    pub(crate) fn count_queue(&mut self, group: u32, change: i64) {
+    pub(crate) fn count_queue(&mut self, group: GroupId, change: i64) {
         let queues = self.queues.entry(group).or_default();
         *queues = queues.saturating_add_signed(change);
         if *queues == 0 {
@@ -180,13 +180,13 @@ impl GroupTable {
     }
 
     /// Counts the queues again, from the group of each.
-    pub(crate) fn recount(&mut self, groups: impl Iterator<Item = u32>) {
+    pub(crate) fn recount(&mut self, groups: impl Iterator<Item = GroupId>) {
         self.queues.clear();
         groups.for_each(|group| self.count_queue(group, 1));
     }
 
     /// Drops all that is known of a node that was removed from the cluster.
-    pub(crate) fn forget(&mut self, node: u64) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.nodes.remove(&node);
         for group in self.groups.values_mut() {
             group.replicas.remove(&node);
@@ -198,7 +198,7 @@ impl GroupTable {
 
 impl Topology {
     /// The number of queues in any group.
-    pub fn queue_count(&self, group: u32) -> u64 {
+    pub fn queue_count(&self, group: GroupId) -> u64 {
         self.table.queues.get(&group).copied().unwrap_or(0)
     }
 
@@ -208,17 +208,17 @@ impl Topology {
     }
 
     /// The placed groups, by id.
-    pub fn placed_groups(&self) -> impl Iterator<Item = (u32, &PlacedGroup)> {
+    pub fn placed_groups(&self) -> impl Iterator<Item = (GroupId, &PlacedGroup)> {
         self.table.groups.iter().map(|(id, group)| (*id, group))
     }
 
     /// A placed group. `None` for the metadata group and the base groups.
-    pub fn placed_group(&self, group: u32) -> Option<&PlacedGroup> {
+    pub fn placed_group(&self, group: GroupId) -> Option<&PlacedGroup> {
         self.table.groups.get(&group)
     }
 
     /// The nodes that run a replica of any group: all nodes, unless the group is placed.
-    pub fn holders_of(&self, group: u32) -> BTreeSet<u64> {
+    pub fn holders_of(&self, group: GroupId) -> BTreeSet<NodeId> {
         match self.placed_group(group) {
             Some(placed) => placed.holders().collect(),
             None => self.nodes.keys().copied().collect(),
@@ -226,13 +226,13 @@ impl Topology {
     }
 
     /// The number of queues in a placed group.
-    pub fn queues_in(&self, group: u32) -> u64 {
+    pub fn queues_in(&self, group: GroupId) -> u64 {
         self.placed_group(group)
             .map_or(0, |_| self.queue_count(group))
     }
 
     /// A node's placement settings.
-    pub fn node_placement(&self, node: u64) -> NodePlacement {
+    pub fn node_placement(&self, node: NodeId) -> NodePlacement {
         self.table.nodes.get(&node).cloned().unwrap_or_default()
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{GroupTable, PlacedGroup};
@@ -16,9 +17,9 @@ pub struct MemberRules {
     /// The number of replicas beyond those of the class.
     pub extra: u8,
     /// The nodes that are to hold a replica.
-    pub pinned: BTreeSet<u64>,
+    pub pinned: BTreeSet<NodeId>,
     /// The nodes that are to hold none.
-    pub excluded: BTreeSet<u64>,
+    pub excluded: BTreeSet<NodeId>,
 }
 
 impl MemberRules {
@@ -34,7 +35,7 @@ impl PlacedGroup {
     }
 
     /// The nodes that have a replica that stays, or that an operator has asked to get one.
-    fn intended(&self) -> BTreeSet<u64> {
+    fn intended(&self) -> BTreeSet<NodeId> {
         let all = self.targets().chain(self.rules.pinned.iter().copied());
         all.filter(|node| !self.rules.excluded.contains(node))
             .collect()
@@ -47,7 +48,7 @@ impl PlacedGroup {
 
     /// Asks for an extra replica on `node`. A group that lacks a replica merely admits the node
     /// again, because a needless pin would keep the replica from ever moving.
-    pub(super) fn pin(&mut self, node: u64) {
+    pub(super) fn pin(&mut self, node: NodeId) {
         let intended = self.intended();
         if !intended.contains(&node) && intended.len() >= self.replicas_wanted() {
             self.rules.extra = self.rules.extra.saturating_add(1);
@@ -57,13 +58,13 @@ impl PlacedGroup {
     }
 
     /// Keeps `node` out of the group. Its replica is replaced, unless the group has an extra one.
-    pub(super) fn exclude(&mut self, node: u64) {
+    pub(super) fn exclude(&mut self, node: NodeId) {
         self.release(node);
         self.rules.excluded.insert(node);
     }
 
     /// Gives up an extra replica, if there is one, for the replica that `node` is about to lose.
-    fn release(&mut self, node: u64) {
+    fn release(&mut self, node: NodeId) {
         if self.intended().contains(&node) {
             self.rules.extra = self.rules.extra.saturating_sub(1);
         }
@@ -73,7 +74,7 @@ impl PlacedGroup {
 
 impl GroupTable {
     /// Sets whether a node is to hold no placed replica.
-    pub(super) fn set_vacated(&mut self, node: u64, vacated: bool) {
+    pub(super) fn set_vacated(&mut self, node: NodeId, vacated: bool) {
         let settings = self.nodes.entry(node).or_default();
         if vacated && !settings.vacated {
             let groups = self.groups.values_mut();
@@ -83,7 +84,7 @@ impl GroupTable {
     }
 
     /// Ends the absence of a node that has announced itself.
-    pub(crate) fn mark_present(&mut self, node: u64) {
+    pub(crate) fn mark_present(&mut self, node: NodeId) {
         if let Some(settings) = self.nodes.get_mut(&node) {
             settings.absent = false;
         }

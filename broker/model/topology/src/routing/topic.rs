@@ -9,8 +9,8 @@ use super::targets::Targets;
 use super::{Cursor, Target};
 use crate::budget::{Budget, Interruption};
 
-type NodeId = u32;
-const ROOT: NodeId = 0;
+type NodeIndex = u32;
+const ROOT: NodeIndex = 0;
 const ONE_WORD: &[u8] = b"*";
 const ANY_WORDS: &[u8] = b"#";
 
@@ -18,22 +18,22 @@ const ANY_WORDS: &[u8] = b"#";
 #[derive(Debug)]
 pub(crate) struct Topic {
     nodes: Vec<Node>,
-    free: Vec<NodeId>,
+    free: Vec<NodeIndex>,
 }
 
 #[derive(Debug, Default)]
 struct Node {
     /// Children by word, excluding the wildcards.
-    words: FxHashMap<Box<[u8]>, NodeId>,
-    one_word: Option<NodeId>,
-    any_words: Option<NodeId>,
+    words: FxHashMap<Box<[u8]>, NodeIndex>,
+    one_word: Option<NodeIndex>,
+    any_words: Option<NodeIndex>,
     /// Whether the path from the root contains a `#`, including this node.
     below_any_words: bool,
     targets: Targets,
 }
 
 impl Node {
-    fn child(&self, word: &[u8]) -> Option<NodeId> {
+    fn child(&self, word: &[u8]) -> Option<NodeIndex> {
         match word {
             ONE_WORD => self.one_word,
             ANY_WORDS => self.any_words,
@@ -89,7 +89,7 @@ impl Topic {
         self.nodes[node as usize].targets.add(target);
     }
 
-    fn add_child(&mut self, parent: NodeId, word: &[u8]) -> NodeId {
+    fn add_child(&mut self, parent: NodeIndex, word: &[u8]) -> NodeIndex {
         let below_any_words = word == ANY_WORDS || self.nodes[parent as usize].below_any_words;
         let node = Node {
             below_any_words,
@@ -102,7 +102,7 @@ impl Topic {
             }
             None => {
                 self.nodes.push(node);
-                (self.nodes.len() - 1) as NodeId
+                (self.nodes.len() - 1) as NodeIndex
             }
         };
         let parent = &mut self.nodes[parent as usize];
@@ -117,7 +117,7 @@ impl Topic {
     }
 
     pub fn remove(&mut self, key: &[u8], target: Target) {
-        let mut path: Vec<(NodeId, &[u8])> = Vec::new();
+        let mut path: Vec<(NodeIndex, &[u8])> = Vec::new();
         let mut node = ROOT;
         let mut rest = words(key);
         while let Some(remaining) = rest {
@@ -176,14 +176,14 @@ struct Search<'a, F> {
     ///
     /// A node has only one path from the root, and the `#` above it skips words one at a time. The
     /// first visit therefore has the longest remaining key, and later visits find nothing new.
-    visited: FxHashSet<NodeId>,
+    visited: FxHashSet<NodeIndex>,
     /// For a message with several keys, the reported nodes that have many targets.
-    reported: Option<FxHashSet<NodeId>>,
+    reported: Option<FxHashSet<NodeIndex>>,
     found: &'a mut F,
 }
 
 impl<F: FnMut(Target)> Search<'_, F> {
-    fn report(&mut self, id: NodeId, budget: &mut Budget) -> Result<(), Interruption> {
+    fn report(&mut self, id: NodeIndex, budget: &mut Budget) -> Result<(), Interruption> {
         let targets = &self.nodes[id as usize].targets;
         if targets.are_many() && self.reported.as_mut().is_some_and(|all| !all.insert(id)) {
             return Ok(());
@@ -193,7 +193,7 @@ impl<F: FnMut(Target)> Search<'_, F> {
 
     fn walk(
         &mut self,
-        id: NodeId,
+        id: NodeIndex,
         rest: Rest<'_>,
         budget: &mut Budget,
     ) -> Result<(), Interruption> {
@@ -224,7 +224,7 @@ impl<F: FnMut(Target)> Search<'_, F> {
     /// Continues from a `#` node, skipping each possible number of words.
     fn walk_any_words(
         &mut self,
-        id: NodeId,
+        id: NodeIndex,
         mut rest: Rest<'_>,
         budget: &mut Budget,
     ) -> Result<(), Interruption> {

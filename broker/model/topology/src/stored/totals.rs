@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::QueueId;
+
 use crate::model::Name;
 use crate::state::{Topology, VHost};
 
@@ -50,7 +52,7 @@ impl Topology {
     }
 
     /// The queues of the stored sessions whose clients are away.
-    pub fn queues_of_absent_sessions(&self) -> std::collections::BTreeSet<crate::QueueId> {
+    pub fn queues_of_absent_sessions(&self) -> std::collections::BTreeSet<QueueId> {
         let mut queues = std::collections::BTreeSet::new();
         for vhost in self.vhosts_with_stored_state() {
             let sessions = vhost.stored().sessions().map(|(_, session)| session);

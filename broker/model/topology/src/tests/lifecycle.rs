@@ -2,6 +2,7 @@
 //! users and connections.
 
 use leveret_amqp_codec::FieldValue;
+use leveret_bytes::{GroupId, QueueId};
 use serde_json::json;
 
 use crate::access::{Actor, Permission};
@@ -10,7 +11,7 @@ use crate::command::{
     DeleteUser, DeleteVhost, PutUser, PutVhost, SetParameter, SetPermissions, SetUserLimits,
     SetVhostLimits,
 };
-use crate::model::{Arguments, Destination, Name, OwnerId, QueueId, Resource};
+use crate::model::{Arguments, Destination, Name, OwnerId, Resource};
 use crate::outcome::Outcome;
 use crate::testing::{State, bind, bind_exchange, exchange, queue};
 
@@ -208,16 +209,16 @@ fn connection_close_deletes_its_exclusive_queues() {
 fn a_mirrored_queue_is_put_in_another_group() {
     let mut state = State::new();
     let mut declare = queue("q");
-    declare.placement.local = 3;
-    declare.placement.mirrored = 9;
+    declare.placement.local = GroupId(3);
+    declare.placement.mirrored = GroupId(9);
     let local = state.apply(declare.clone()).queue.unwrap();
-    assert_eq!((local.group, local.mirrored), (3, false));
+    assert_eq!((local.group, local.mirrored), (GroupId(3), false));
     declare.name = Name::from("mirrored");
     let mirrored = state
         .apply(declare.arg("x-ha-policy", "all"))
         .queue
         .unwrap();
-    assert_eq!((mirrored.group, mirrored.mirrored), (9, true));
+    assert_eq!((mirrored.group, mirrored.mirrored), (GroupId(9), true));
 }
 
 #[test]

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_amqp_codec::PropertiesRef;
-use leveret_bytes::ByteReader;
-use leveret_cluster::GroupId;
+use leveret_bytes::{ByteReader, GroupId, QueueId};
 use leveret_node::{Dying, Node};
-use leveret_queue::{EntryBuilder, Message, MessageState, NewMessage, QueueId, Receipt};
+use leveret_queue::{EntryBuilder, Message, MessageState, NewMessage, Receipt};
 use leveret_topology::{QueueInfo, QueueType};
 
 use super::queue_rules::drops_dead_letters;
@@ -55,7 +54,7 @@ pub(super) fn entries(
     // The leader stores the times of restored messages as they are, so they are queue times.
     let time = node.queue_time();
     let (now_ms, from_wall_ms) = (time.now_ms(), time.wall_offset_ms().saturating_neg());
-    let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
+    let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id, &**q)).collect();
     let mut full = Vec::new();
     // Messages that keep the size of their bodies have entries of their own, which go first. An
     // entry has receipts for all its messages or for none.
@@ -219,7 +218,7 @@ fn copies(
                 place.state
             },
             stranded: (would_drop && queue.delayed_exchange().is_none())
-                .then_some((queue.id.0, place.state)),
+                .then_some((queue.id, place.state)),
             group: queue.group,
             task,
             // A stream's consumers seek by time. Elsewhere the time only starts the TTL.
@@ -231,7 +230,7 @@ fn copies(
             redelivered: place.redelivered,
             is_delayed: queue.delayed_exchange().is_some(),
         };
-        let position = (queue.id.0, place.position.checked_add(1)?);
+        let position = (queue.id, place.position.checked_add(1)?);
         copies.entry(sharing).or_default().push(position);
     }
     Some(copies)

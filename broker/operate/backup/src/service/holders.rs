@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
 use leveret_node::admin::Peers;
@@ -33,7 +33,7 @@ pub(super) enum Holder {
 /// A part on another node. Dropping it releases the part there.
 pub(super) struct RemotePart {
     peers: Arc<Peers>,
-    node: u64,
+    node: NodeId,
     token: String,
     renewed_at: Instant,
 }
@@ -44,7 +44,7 @@ fn encode(step: &Step) -> Result<RunCommand, Failure> {
 }
 
 /// Runs a step on another node.
-fn call(peers: &Peers, node: u64, step: &Step) -> Result<Done, Failure> {
+fn call(peers: &Peers, node: NodeId, step: &Step) -> Result<Done, Failure> {
     let answer = peers.nodes().ask_peer(node, &encode(step)?, STEP_TIMEOUT);
     let name = peers.name_of(node);
     let silent = || temporary(format!("{name} holds some queues and does not answer"));
@@ -150,7 +150,7 @@ impl Holder {
 
     fn start_on(
         peers: &Arc<Peers>,
-        node: u64,
+        node: NodeId,
         groups: Vec<GroupId>,
         lease: Duration,
     ) -> Result<Holder, Failure> {

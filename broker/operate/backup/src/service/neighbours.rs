@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_node::Node;
 use leveret_topology::{Command, DeclareQueue, Given, Name};
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ pub(super) struct Origin {
 impl Origin {
     /// The origin of a declare in a backup, if [`mark`] has written it.
     pub(super) fn of(declare: &DeclareQueue) -> Option<Origin> {
-        (declare.placement.local > 0).then(|| Origin {
+        (declare.placement.local > GroupId(0)).then(|| Origin {
             group: declare.placement.local,
             durable: declare.durable,
             given: declare.choices.given.clone(),

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_bytes::GroupId;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::streams::StreamAdmin;
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::dedup::{KeyCheck, Scope};
 use leveret_queue::{EntryBuilder, tracking_in};
-use leveret_topology::{QueueId, QueueInfo, QueueType};
+use leveret_topology::{QueueInfo, QueueType};
 
 use super::{refused, temporary};
 use crate::format::Note;
@@ -21,7 +22,7 @@ const KEYS_MAX: usize = 8192;
 pub(super) fn capture(node: &Node, queue: &QueueCapture, now_ms: u64) -> Vec<Note> {
     let exchange_name = |id: u64| {
         let topology = node.topology();
-        let vhost = topology.vhost(&topology.queue_by_id(QueueId(queue.id()))?.vhost)?;
+        let vhost = topology.vhost(&topology.queue_by_id(queue.id())?.vhost)?;
         Some(vhost.dedup_exchanges().get(&id)?.to_string())
     };
     let mut notes = Vec::from_iter(queue.rates().iter().cloned().map(Note::Rates));
@@ -68,10 +69,10 @@ pub(super) fn restore(node: &Node, queue: &QueueInfo, note: &[u8]) -> Result<(),
                 capacity: u32::MAX,
                 ttl_ms: Some(ttl_ms),
             };
-            EntryBuilder::restore_keys(queue.id.0, &Vec::from_iter(keys.into_iter().map(check)))
+            EntryBuilder::restore_keys(queue.id, &Vec::from_iter(keys.into_iter().map(check)))
         }
         Note::Rates(piece) => {
-            EntryBuilder::restore_rates(queue.id.0, &piece).ok_or_else(malformed)?
+            EntryBuilder::restore_rates(queue.id, &piece).ok_or_else(malformed)?
         }
     };
     fill(node, vec![(queue.group, entry)])
@@ -87,13 +88,13 @@ pub(super) fn skip_lost_offsets(node: &Node, queues: &[Arc<QueueInfo>]) -> Resul
     {
         let stats = StreamAdmin::new(node.queues(), stream).stats();
         let next = stats.map_err(temporary)?.next;
-        let entry = EntryBuilder::skip_lost_offsets(stream.id.0, next, leveret_node::wall_ms());
+        let entry = EntryBuilder::skip_lost_offsets(stream.id, next, leveret_node::wall_ms());
         entries.push((stream.group, entry));
     }
     fill(node, entries)
 }
 
-fn fill(node: &Node, entries: Vec<(u32, EntryBuilder)>) -> Result<(), Failure> {
+fn fill(node: &Node, entries: Vec<(GroupId, EntryBuilder)>) -> Result<(), Failure> {
     if node.backup().fill(entries).map_err(temporary)? {
         Ok(())
     } else {

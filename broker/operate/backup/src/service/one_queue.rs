@@ -6,13 +6,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_ctl::protocol::{Failure, exit};
 use leveret_node::backup::check_not_held;
 use leveret_node::{Node, QueueCensus};
 use leveret_queue::Receipt;
 use leveret_topology::{
-    ChangeBinding, ChangeTask, Command, Overflow, QueueId, QueueInfo, QueueType,
-    belongs_to_exchange,
+    ChangeBinding, ChangeTask, Command, Overflow, QueueInfo, QueueType, belongs_to_exchange,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -29,7 +29,7 @@ const TASK_PREFIX: &str = "restore ";
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Progress {
     /// The id of the target, or `None` while the restore creates it.
-    queue: Option<u64>,
+    queue: Option<QueueId>,
     /// The restore has created the target.
     is_new: bool,
     had_messages: bool,
@@ -158,7 +158,7 @@ fn forget_abandoned(node: &Node) -> Result<(), Failure> {
         let progress = Progress::deserialize(task.value).ok()?;
         let is_deleted = progress
             .queue
-            .is_some_and(|id| topology.queue_by_id(QueueId(id)).is_none());
+            .is_some_and(|id| topology.queue_by_id(id).is_none());
         let is_expired = now_ms.saturating_sub(progress.began_ms) >= Receipt::KEPT_MS;
         (is_deleted || is_expired).then(|| (task.name.to_owned(), task.revision))
     }));
@@ -205,7 +205,7 @@ impl Restore<'_> {
             .ok_or_else(|| refused("another command has finished this restore"))?;
         let queue = self
             .queue()
-            .filter(|queue| Some(queue.id.0) == stored.progress.queue);
+            .filter(|queue| Some(queue.id) == stored.progress.queue);
         Ok((stored, queue.ok_or_else(|| self.deleted())?))
     }
 
@@ -285,7 +285,7 @@ impl Restore<'_> {
         if is_new && is_paused {
             target::pause(self.node, &queue)?;
         }
-        progress.queue = Some(queue.id.0);
+        progress.queue = Some(queue.id);
         self.save(revision, Some(progress))
     }
 

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use leveret_body_store::SegmentPin;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::{BackupError, Capture, ReplicaCapture};
 use leveret_node::session::amended_properties;
 use leveret_queue::capture::{CaptureReader, Position, QueueCapture};
-use leveret_queue::{Message, MessageState, QueueId, StoreError};
+use leveret_queue::{Message, MessageState, StoreError};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
@@ -158,7 +158,7 @@ impl Messages {
     ) -> Messages {
         let numbered = |(id, number, is_stream)| {
             let topology = node.topology();
-            let info = topology.queue_by_id(leveret_topology::QueueId(id));
+            let info = topology.queue_by_id(id);
             let queue = Numbered {
                 number,
                 is_stream,

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use leveret_bytes::QueueId;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
-use leveret_queue::QueueId;
 use leveret_topology::{Command, QueueInfo, QueueType, VHost};
 use rustc_hash::FxHashMap;
 
@@ -92,7 +92,7 @@ impl Source {
             activity: Activity::of(node),
         };
         let defined = definitions.queues().iter();
-        let mut defined: FxHashMap<QueueId, &QueueInfo> = defined.map(|q| (q.id.0, &**q)).collect();
+        let mut defined: FxHashMap<QueueId, &QueueInfo> = defined.map(|q| (q.id, &**q)).collect();
         let mut filled = BTreeMap::new();
         for (mut holder, queues) in captured {
             let with_messages = queues.iter().filter(|queue| queue.messages > 0);
@@ -117,12 +117,12 @@ impl Source {
         let unused = definitions
             .queues()
             .iter()
-            .filter(|info| defined.contains_key(&info.id.0));
+            .filter(|info| defined.contains_key(&info.id));
         for info in unused.filter(|info| info.is_paused() && is_saved(info, vhost.as_deref())) {
             source.add_queue(
                 info,
                 &CapturedQueue {
-                    id: info.id.0,
+                    id: info.id,
                     messages: 0,
                     next_seq: 1,
                     overhead_from: None,

@@ -414,7 +414,7 @@ fn set_offset(node: &Node, stream: &Arc<QueueInfo>, next_offset: u64) -> Result<
         time_ms: node.queue_time().now_ms(),
     };
     let mut entry = EntryBuilder::default();
-    if entry.restore(&[(stream.id.0, next_offset)], &placeholder, false) {
+    if entry.restore(&[(stream.id, next_offset)], &placeholder, false) {
         // The stream refuses the placeholder if an earlier attempt has enqueued it.
         node.backup()
             .fill(vec![(stream.group, entry)])

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use leveret_bytes::QueueId;
+
 use super::clients::name;
 use super::queues::{about, within};
 use crate::causes::Suspect;
@@ -13,7 +15,7 @@ use crate::shell::{ctl, leveret};
 use crate::text::{counted, host_of, quoted, some_of};
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
-    let queues: HashMap<u64, &Queue> = facts.queues.iter().map(|q| (q.id, q)).collect();
+    let queues: HashMap<QueueId, &Queue> = facts.queues.iter().map(|q| (q.id, q)).collect();
     let sessions = facts.sessions();
     let (mut explained, mut not_reading) = (BTreeSet::new(), HashMap::new());
     for client in &facts.connections {
@@ -135,7 +137,7 @@ fn stalled(facts: &Facts, queue: &Queue) -> Option<Finding> {
     })
 }
 
-fn stuck(facts: &Facts, queues: &HashMap<u64, &Queue>, client: &Connection) -> Option<Finding> {
+fn stuck(facts: &Facts, queues: &HashMap<QueueId, &Queue>, client: &Connection) -> Option<Finding> {
     let (mut held, mut ids) = (0, BTreeSet::new());
     for channel in client.channels.iter().filter(|channel| channel.acked == 0) {
         // What exceeds the deliveries within the window was delivered before it.

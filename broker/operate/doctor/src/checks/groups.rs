@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::GroupId;
+
 use super::queues::{name, within};
 use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Serious, Warning};
@@ -122,7 +124,10 @@ pub(super) fn missing_nodes<'a>(
         .filter(|n| n.presence == Presence::Running);
     let running: BTreeSet<&String> = running.map(|node| &node.name).collect();
     let mut missing = BTreeSet::new();
-    for id in queues.map(|queue| queue.group).collect::<BTreeSet<u32>>() {
+    for id in queues
+        .map(|queue| queue.group)
+        .collect::<BTreeSet<GroupId>>()
+    {
         let voters = facts.groups.get(&id).map_or(&[][..], |g| &g.voters);
         let absent = || voters.iter().filter(|name| !running.contains(name));
         if absent().count() * 2 >= voters.len() {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::QueueId;
+
 use super::queues::name;
 use crate::diagnosis::Severity::Warning;
 use crate::diagnosis::{Finding, Kind};
@@ -14,7 +16,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     findings.extend(held_up(facts));
 }
 
-fn about(facts: &Facts, predicate: &str, is_affected: impl Fn(u64) -> bool) -> Option<Finding> {
+fn about(facts: &Facts, predicate: &str, is_affected: impl Fn(QueueId) -> bool) -> Option<Finding> {
     let queues: Vec<&Queue> = facts
         .queues
         .iter()

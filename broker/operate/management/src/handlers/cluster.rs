@@ -1,5 +1,6 @@
 //! The cluster and its nodes: overview, names, flags.
 
+use leveret_bytes::QueueId;
 use leveret_stats::{Churn, LoginReport, MessageStats, NodeReport, QueueSelection, RETENTION_S};
 use leveret_topology::{ExchangePlugin, ExchangeType};
 use serde_json::{Map, Value, json};
@@ -124,7 +125,7 @@ pub fn overview(call: &Call) -> Result {
     let visible = topology
         .queues()
         .filter(|q| seen.contains(q.vhost.as_str()));
-    let own: Vec<u64> = visible.map(|queue| queue.id.0).collect();
+    let own: Vec<QueueId> = visible.map(|queue| queue.id).collect();
     drop(topology);
     let queues = api.queue_counts(QueueSelection::All);
     let all = call.caller.is_monitor();

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_stats::{
     ChannelReport, Channels, ConnectionReport, ConsumerReport, Form, ListedConsumer, Samples,
     Window,
 };
-use leveret_topology::QueueId;
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -297,7 +297,7 @@ fn consumer_value(
     c: &ConsumerReport,
 ) -> Value {
     let topology = api.metadata.topology();
-    let queue = topology.queue_by_id(QueueId(c.queue_id)).map(Arc::as_ref);
+    let queue = topology.queue_by_id(c.queue_id).map(Arc::as_ref);
     let mut item = listed::value(&ListedConsumer::new(channel, c, queue), Form::Http);
     let own = &item["arguments"]["x-consumer-timeout"];
     let own_ms = own.as_u64().or_else(|| own.as_str()?.parse().ok());
@@ -334,7 +334,7 @@ pub fn consumers(call: &Call) -> Result {
 }
 
 /// A queue's consumers, and its delivery statistics by channel.
-pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Value, Value) {
+pub(super) fn of_queue(call: &Call, queue: QueueId, window: Option<Window>) -> (Value, Value) {
     let which = Channels::FromQueue(queue);
     let all = all_channels(call, which, window);
     let window = window.and_then(|window| window.for_each(all.len()));

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_amqp_codec::method::{ExchangeDeclare, ExchangeDelete};
+use leveret_bytes::QueueId;
 use leveret_stats::{
     Channels, Counted, ExchangeReport, Exchanges, Form, ListedExchange, QueueSelection,
     ReportsByQueue, Window,
 };
-use leveret_topology::{ExchangeInfo, QueueId, Topology};
+use leveret_topology::{ExchangeInfo, Topology};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -20,8 +21,10 @@ use crate::subjects::Reach;
 use crate::{json, listed, rates};
 
 /// The id of a delayed exchange's queue, which has the identity of its exchange.
-fn delay_queue_id(exchange: &ExchangeInfo) -> Option<u64> {
-    exchange.delay_queue().and(exchange.plugin_id())
+fn delay_queue_id(exchange: &ExchangeInfo) -> Option<QueueId> {
+    exchange
+        .delay_queue()
+        .and(exchange.plugin_id().map(QueueId))
 }
 
 fn value(info: &ExchangeInfo, queues: &ReportsByQueue) -> Map<String, Value> {
@@ -60,7 +63,7 @@ fn published(counted: &Counted, window: Option<Window>) -> Value {
 }
 
 /// A queue's incoming messages by exchange.
-pub(super) fn incoming(call: &Call, vhost: &str, queue: u64, window: Option<Window>) -> Value {
+pub(super) fn incoming(call: &Call, vhost: &str, queue: QueueId, window: Option<Window>) -> Value {
     let mut by_exchange: BTreeMap<String, Counted> = BTreeMap::new();
     let which = Exchanges::ToQueue(queue);
     for report in call.api.traffic.exchanges(which, window) {
@@ -138,8 +141,7 @@ pub fn get(call: &Call) -> Result {
     if call.omits_stats() {
         return call.one(Value::Object(value(&found, &ReportsByQueue::default())));
     }
-    let queue =
-        delay_queue_id(&found).and_then(|id| call.topology().queue_by_id(QueueId(id)).cloned());
+    let queue = delay_queue_id(&found).and_then(|id| call.topology().queue_by_id(id).cloned());
     let reports = queue.map(|queue| call.api.queue_counts(QueueSelection::One(&queue)));
     let mut item = value(&found, &reports.unwrap_or_default());
     let key = (call.vhost().to_owned(), name.to_owned());
@@ -148,15 +150,15 @@ pub fn get(call: &Call) -> Result {
     if let Some(flow) = &flow {
         put_stats(&mut item, flow, window);
     }
-    let mut by_queue: BTreeMap<u64, Counted> = BTreeMap::new();
+    let mut by_queue: BTreeMap<QueueId, Counted> = BTreeMap::new();
     for (id, counted) in flow.into_iter().flat_map(|flow| flow.queues) {
         *by_queue.entry(id).or_default() += counted;
     }
     let outgoing: Vec<Value> = {
         let window = window.and_then(|window| window.for_each(by_queue.len()));
         let topology = call.topology();
-        let one = |(id, counted): (u64, Counted)| {
-            let queue = topology.queue_by_id(QueueId(id))?;
+        let one = |(id, counted): (QueueId, Counted)| {
+            let queue = topology.queue_by_id(id)?;
             let queue = json!({"name": queue.name, "vhost": queue.vhost});
             Some(json!({"queue": queue, "stats": published(&counted, window)}))
         };

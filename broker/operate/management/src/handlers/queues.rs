@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_amqp_codec::method::{QueueDeclare, QueueDelete, QueuePurge};
+use leveret_bytes::GroupId;
 use leveret_stats::{
     Form, ListedQueue, MessageStats, Place, QueueContext, QueueParts, QueueReport, QueueSelection,
     Ranges, ReportsByQueue,
@@ -42,7 +43,7 @@ struct Items {
     api: Arc<Api>,
     form: Form,
     /// By group, since all queues of a group share it.
-    places: FxHashMap<u32, Place>,
+    places: FxHashMap<GroupId, Place>,
     reports: ReportsByQueue,
 }
 
@@ -66,7 +67,7 @@ impl Items {
         let api = &self.api;
         let place = self.places.entry(info.group);
         let place: &Place = place.or_insert_with(|| api.queues.place(info));
-        let report = self.reports.get(&info.id.0).map(Box::as_ref);
+        let report = self.reports.get(&info.id).map(Box::as_ref);
         let topology = api.metadata.topology();
         let queue = ListedQueue {
             info,
@@ -141,7 +142,7 @@ pub fn list(call: &Call) -> Result {
     )?;
     if shows_stats && !sorts_by_stats {
         if is_paged {
-            let ids = Vec::from_iter(selection.rows.iter().map(|queue| queue.id.0));
+            let ids = Vec::from_iter(selection.rows.iter().map(|queue| queue.id));
             items.fetch(QueueSelection::Page(&ids));
         } else {
             items.fetch(QueueSelection::All);
@@ -167,9 +168,9 @@ pub fn get(call: &Call) -> Result {
     let mut item = items.of(&queue, has_stats.then_some(ranges));
     if has_stats {
         let window = call.window()?;
-        let (consumers, deliveries) = connections::of_queue(call, queue.id.0, window);
+        let (consumers, deliveries) = connections::of_queue(call, queue.id, window);
         set(&mut item, "consumer_details", consumers);
-        let incoming = exchanges::incoming(call, &queue.vhost, queue.id.0, window);
+        let incoming = exchanges::incoming(call, &queue.vhost, queue.id, window);
         set(&mut item, "incoming", incoming);
         set(&mut item, "deliveries", deliveries);
         dedup::put(&mut item, call, |set| set.queue == *queue.name);
@@ -194,7 +195,7 @@ pub fn get(call: &Call) -> Result {
 
 /// A queue's waits and publishers. As in the list of connections, only a monitor sees other users.
 pub fn activity(call: &Call) -> Result {
-    let activity = find(call).map(|queue| call.api.queues.activity(queue.id.0));
+    let activity = find(call).map(|queue| call.api.queues.activity(queue.id));
     let mut activity = activity.ok_or_else(Failure::missing)?;
     let is_visible = |user: &str| call.caller.is_monitor() || call.caller.name == user;
     activity

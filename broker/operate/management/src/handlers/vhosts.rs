@@ -1,5 +1,6 @@
 //! Virtual hosts.
 
+use leveret_bytes::QueueId;
 use leveret_stats::{
     Counted, Form, ListedVhost, MessageStats, Numbers, QueueSelection, Ranges, ReportsByQueue,
     VhostReport, Window,
@@ -41,15 +42,15 @@ fn basic(call: &Call, vhost: &VHost, nodes: &[String]) -> Map<String, Value> {
 }
 
 /// The ids of a virtual host's queues.
-fn queues_of(vhost: &VHost) -> Vec<u64> {
-    vhost.queues().iter().map(|queue| queue.id.0).collect()
+fn queues_of(vhost: &VHost) -> Vec<QueueId> {
+    vhost.queues().iter().map(|queue| queue.id).collect()
 }
 
 /// Adds the totals of these queues. This is slow for many queues, so do not hold the metadata lock.
 fn put_totals(
     out: &mut Map<String, Value>,
     call: &Call,
-    queues: &[u64],
+    queues: &[QueueId],
     reports: &ReportsByQueue,
     ranges: Ranges,
 ) {

@@ -1,7 +1,6 @@
 //! Metrics of the message accounts. A node reports what it has counted as a leader.
 
 use leveret_stats::AccountReport;
-use leveret_topology::QueueId;
 
 use super::objects::Family;
 use super::text::{Text, labels};
@@ -56,7 +55,7 @@ pub(super) fn queues(text: &mut Text, api: &Api, vhosts: &[&str]) {
     let accounts = api.messages.own_queue_accounts().into_iter();
     let topology = api.metadata.topology();
     let mut rows = Vec::from_iter(accounts.filter_map(|(id, account)| {
-        let queue = topology.queue_by_id(QueueId(id))?;
+        let queue = topology.queue_by_id(id)?;
         let is_wanted = vhosts.is_empty() || vhosts.contains(&queue.vhost.as_str());
         let labels = labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
         is_wanted.then_some((labels, account))

@@ -1,7 +1,7 @@
 //! Metrics of the queues' waits and publishers.
 
+use leveret_bytes::QueueId;
 use leveret_stats::WaitReport;
-use leveret_topology::QueueId;
 
 use super::text::{Text, labels};
 use crate::api::Api;
@@ -10,9 +10,9 @@ const WAIT: &str = "leveret_queue_wait_seconds";
 const WAIT_HELP: &str = "Seconds from the publish of a message to its first delivery";
 
 /// The labels of a queue, if it exists and is in `vhosts` or that is empty.
-fn labels_of(api: &Api, vhosts: &[&str], id: u64) -> Option<String> {
+fn labels_of(api: &Api, vhosts: &[&str], id: QueueId) -> Option<String> {
     let topology = api.metadata.topology();
-    let queue = topology.queue_by_id(QueueId(id))?;
+    let queue = topology.queue_by_id(id)?;
     (vhosts.is_empty() || vhosts.contains(&queue.vhost.as_str()))
         .then(|| labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]))
 }

@@ -1,7 +1,5 @@
 //! The age of the oldest message and the pause, for the queues that this node leads.
 
-use leveret_topology::QueueId;
-
 use super::queues::Named;
 use super::text::{Text, labels};
 use crate::api::Api;
@@ -13,7 +11,7 @@ const PAUSED: &str = "leveret_queue_paused";
 /// the highest age of the queues that wait for consumers, and the number of paused queues.
 pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named], is_per_queue: bool) {
     let topology = api.metadata.topology();
-    let info = |queue: &Named| topology.queue_by_id(QueueId(queue.report.id));
+    let info = |queue: &Named| topology.queue_by_id(queue.report.id);
     let age = |queue: &Named| queue.report.oldest_age_ms.map(|ms| ms as f64 / 1000.0);
     let paused = queues
         .iter()

@@ -10,7 +10,7 @@ pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named]) {
     let name = "leveret_exchange_messages_delayed";
     text.head(name, "gauge", "Messages that wait in a delayed exchange");
     for queue in queues {
-        let info = topology.queue_by_id(leveret_topology::QueueId(queue.report.id));
+        let info = topology.queue_by_id(queue.report.id);
         if let Some(exchange) = info.and_then(|info| info.delayed_exchange()) {
             let labels = labels(&[("vhost", &queue.vhost), ("exchange", exchange)]);
             text.line(name, &labels, queue.report.ready);

@@ -281,7 +281,7 @@ pub(super) fn own_queues(api: &Api, wanted: &[&str], parts: QueueParts) -> Vec<N
         if !wanted.is_empty() && !wanted.contains(&queue.vhost.as_str()) {
             continue;
         }
-        if let Some(mut report) = reports.remove(&queue.id.0) {
+        if let Some(mut report) = reports.remove(&queue.id) {
             // A non-durable queue is journaled for replication, not for persistence.
             report.journaled *= u64::from(queue.durable);
             report.persistent_bytes *= u64::from(queue.durable);

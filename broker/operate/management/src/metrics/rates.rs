@@ -2,7 +2,6 @@
 //! clients.
 
 use leveret_stats::{ExchangeReport, MessageStats};
-use leveret_topology::QueueId;
 
 use super::objects::{Family, write_series};
 use super::text::{Text, labels};
@@ -98,7 +97,7 @@ fn pairs<'a>(
     for (exchange, _) in all {
         let topology = api.metadata.topology();
         series.extend(exchange.queues.iter().filter_map(|(id, counted)| {
-            let queue = topology.queue_by_id(QueueId(*id))?;
+            let queue = topology.queue_by_id(*id)?;
             Some((
                 named(&exchange.vhost, &queue.name, &exchange.name),
                 &counted.count,

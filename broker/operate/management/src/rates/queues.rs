@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_stats::{DAY_SAMPLES_MAX, Series};
 use rustc_hash::FxHashMap;
 
@@ -19,7 +20,7 @@ struct History {
     /// The last sampling that the series has.
     sampled_ms: u64,
     /// The group that last reported the queue.
-    group: u32,
+    group: GroupId,
 }
 
 impl History {
@@ -42,15 +43,15 @@ impl History {
 /// The histories of all queues.
 #[derive(Debug, Default)]
 pub(super) struct Histories {
-    by_queue: FxHashMap<u64, History>,
+    by_queue: FxHashMap<QueueId, History>,
     /// The groups that the last sampling has reached.
     pub(super) cursors: Cursors,
     /// The queues that no leader reports any more, with the last sampling at which one did. They
     /// keep their values until they are deleted.
-    unreported: FxHashMap<u64, u64>,
+    unreported: FxHashMap<QueueId, u64>,
     /// The queues that have several samples, and the first one to be thinned next.
-    changing: BTreeSet<u64>,
-    next_thinned: u64,
+    changing: BTreeSet<QueueId>,
+    next_thinned: QueueId,
     /// The times of the last two samplings, in order.
     samplings: [u64; 2],
     /// The ready and the unacknowledged messages of all queues.
@@ -60,9 +61,12 @@ pub(super) struct Histories {
 
 impl Histories {
     /// Precedes [`Histories::take`]. Returns the queues that may have been deleted.
-    pub(super) fn find_unreported(&mut self, groups: &BTreeMap<u32, GroupChanges>) -> Vec<u64> {
+    pub(super) fn find_unreported(
+        &mut self,
+        groups: &BTreeMap<GroupId, GroupChanges>,
+    ) -> Vec<QueueId> {
         let [_, reported_ms] = self.samplings;
-        let continues = |group: &u32| {
+        let continues = |group: &GroupId| {
             groups
                 .get(group)
                 .is_some_and(|changes| !changes.is_complete)
@@ -99,8 +103,8 @@ impl Histories {
         &mut self,
         since_ms: u64,
         now_ms: u64,
-        mut groups: BTreeMap<u32, GroupChanges>,
-        deleted: &[u64],
+        mut groups: BTreeMap<GroupId, GroupChanges>,
+        deleted: &[QueueId],
     ) -> (u64, u64) {
         self.remove(deleted);
         // The samples may have been reset since the query.
@@ -137,7 +141,7 @@ impl Histories {
         (self.ready, self.unacked)
     }
 
-    fn remove(&mut self, deleted: &[u64]) {
+    fn remove(&mut self, deleted: &[QueueId]) {
         for id in deleted {
             if let Some(last) = self.by_queue.remove(id).map(|queue| queue.last()) {
                 self.ready -= last.ready;
@@ -158,8 +162,8 @@ impl Histories {
 
     fn thin_some(&mut self) {
         let mut rest = self.changing.range(self.next_thinned..).copied();
-        let ids: Vec<u64> = rest.by_ref().take(THINNED_MAX).collect();
-        self.next_thinned = rest.next().unwrap_or(0);
+        let ids: Vec<QueueId> = rest.by_ref().take(THINNED_MAX).collect();
+        self.next_thinned = rest.next().unwrap_or(QueueId(0));
         for id in ids {
             if !self.current(id).is_some_and(Series::has_history) {
                 self.changing.remove(&id);
@@ -168,7 +172,7 @@ impl Histories {
     }
 
     /// A queue's series, up to the last sampling.
-    pub(super) fn current(&mut self, id: u64) -> Option<&Messages> {
+    pub(super) fn current(&mut self, id: QueueId) -> Option<&Messages> {
         let samples_max = self.samples_max();
         let queue = self.by_queue.get_mut(&id)?;
         queue.catch_up(self.samplings, samples_max);
@@ -176,7 +180,10 @@ impl Histories {
     }
 
     /// The series of these queues, up to the last sampling.
-    pub(super) fn current_of(&mut self, ids: &[u64]) -> impl Iterator<Item = &Messages> + Clone {
+    pub(super) fn current_of(
+        &mut self,
+        ids: &[QueueId],
+    ) -> impl Iterator<Item = &Messages> + Clone {
         for id in ids {
             self.current(*id);
         }
@@ -185,12 +192,12 @@ impl Histories {
     }
 
     /// All series. Their values are valid, but their rates may be those of an earlier sampling.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Messages)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (QueueId, &Messages)> {
         self.by_queue.iter().map(|(id, queue)| (*id, &queue.series))
     }
 
     /// A queue's last reported values, and the time of that report.
-    pub(super) fn last_reported(&self, id: u64) -> Option<(QueueSample, u64)> {
+    pub(super) fn last_reported(&self, id: QueueId) -> Option<(QueueSample, u64)> {
         let [_, sampled_ms] = self.samplings;
         let reported_ms = self.unreported.get(&id).copied().unwrap_or(sampled_ms);
         Some((self.by_queue.get(&id)?.last(), reported_ms))

@@ -1,5 +1,6 @@
 //! A copy of the destination's definitions in memory, into which a dry run imports the source's.
 
+use leveret_bytes::GroupId;
 use leveret_topology::{Command, HashingAlgorithm, ImportOptions, ImportPlan, Topology};
 use serde_json::{Value, json};
 
@@ -59,9 +60,9 @@ impl Trial {
             self.index += 1;
             // A node chooses the group of a delayed exchange's queue.
             let placed = match &step.command {
-                Command::DeclareExchange(it) => {
-                    it.with_delay_group(|| 1).map(Command::DeclareExchange)
-                }
+                Command::DeclareExchange(it) => it
+                    .with_delay_group(|| GroupId(1))
+                    .map(Command::DeclareExchange),
                 _ => None,
             };
             let command = placed.as_ref().unwrap_or(&step.command);

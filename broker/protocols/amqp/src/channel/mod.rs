@@ -14,9 +14,9 @@ use leveret_amqp_codec::method::{
     ConfirmSelectOk, TxCommitOk, TxRollbackOk, TxSelectOk,
 };
 use leveret_amqp_codec::{Method, ReplyCode};
+use leveret_bytes::Location;
 use leveret_node::session::{Fault, Publish, SessionChannel};
 use leveret_queue::Settle;
-use leveret_storage::Location;
 
 use crate::connection::Core;
 use content::Incoming;

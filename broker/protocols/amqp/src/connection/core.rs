@@ -3,8 +3,8 @@
 use std::ops::RangeInclusive;
 
 use leveret_amqp_codec::{Method, encode};
+use leveret_bytes::Location;
 use leveret_node::session::{ClientSession, WriteProgress};
-use leveret_storage::Location;
 
 use super::frames::Frames;
 

@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 use leveret_amqp10_codec::descriptor::{DISPOSITION, TRANSFER};
 use leveret_amqp10_codec::{Frame, HEARTBEAT, Value};
+use leveret_bytes::Location;
 use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, Reaction, Skimmed, Status};
 use leveret_node::session::{
     ClientSession, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
 };
-use leveret_storage::Location;
 use leveret_topology::Name;
 
 use crate::error::{Error, ILLEGAL_STATE, Result};

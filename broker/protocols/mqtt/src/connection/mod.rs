@@ -13,6 +13,7 @@ mod subscribe;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use leveret_bytes::Location;
 use leveret_config::{Protocol, Protocols};
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
@@ -23,7 +24,6 @@ use leveret_node::session::{
     Channels, ClientSession, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
     stored_sessions,
 };
-use leveret_storage::Location;
 
 use self::connect::Arrival;
 use self::publish::Publishing;

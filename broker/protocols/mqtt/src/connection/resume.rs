@@ -2,6 +2,7 @@
 //! whether the session is still whole.
 
 use leveret_amqp_codec::FieldTable;
+use leveret_bytes::QueueId;
 use leveret_node::session::stored_sessions;
 use leveret_node::session::stored_sessions::Claim;
 use leveret_topology::{Name, StoredSession};
@@ -137,7 +138,8 @@ impl Connection {
     /// Ties the session's QoS 2 deliveries to its present queue.
     pub(super) fn resume_transfers(&mut self) {
         let queue = self.client.known_queue(&self.subscribing.queues[1]);
-        self.sender.resume(queue.map_or(0, |queue| queue.id.0));
+        self.sender
+            .resume(queue.map_or(QueueId(0), |queue| queue.id));
     }
 
     /// The note for one of the session's queues with these subscriptions, unless no connection will

@@ -1,8 +1,8 @@
 //! Runs the work of packets that need several requests, or a commit of the metadata.
 
+use leveret_bytes::Location;
 use leveret_node::session::driver::ClientProtocol;
 use leveret_node::session::{generations, stored_sessions};
-use leveret_storage::Location;
 use leveret_topology::{Name, StoredMessage};
 
 use super::connect::Connecting;

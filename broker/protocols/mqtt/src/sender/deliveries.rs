@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_node::session::{Outgoing, Recipient};
 use leveret_queue::{Message, Settle};
 use leveret_topology::StoredMessage;
@@ -469,7 +470,7 @@ impl Sender {
     }
 
     /// Continues the transfers of an earlier connection. `queue` is the id of the session's queue.
-    pub fn resume(&mut self, queue: u64) {
+    pub fn resume(&mut self, queue: QueueId) {
         let is_gone = self.progress.follow_queue(queue);
         let open = self.progress.sent.iter().filter(|(id, seq)| {
             (is_gone || **seq == RELEASED) && !self.deliveries.in_flight.contains_key(id)

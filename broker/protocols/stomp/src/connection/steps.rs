@@ -1,9 +1,9 @@
 //! Runs the steps of a frame. Each is one request to the session, and is repeated while it waits.
 
 use leveret_amqp_codec::FieldTable;
+use leveret_bytes::Location;
 use leveret_node::session::{BindingSpec, Lifecycle, Publish, QueueSpec, Subscribe};
 use leveret_queue::Settle;
-use leveret_storage::Location;
 use leveret_topology::Name;
 
 use super::Connection;

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::Location;
 use leveret_config::StreamSettings;
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
@@ -28,7 +29,6 @@ use leveret_node::session::{
     generations,
 };
 use leveret_node::streams::StreamMonitor;
-use leveret_storage::Location;
 use leveret_stream_codec::{ClientFrame, Code, Key, Publish, SIZE_BYTES, ServerFrame, next_frame};
 use leveret_topology::QueueInfo;
 

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leveret_bytes::GroupId;
 use leveret_node::streams::{SuspendedRequest, read_metadata, store_offset};
 use leveret_stream_codec::{Code, Publish, Request};
 use leveret_topology::Permission;
@@ -143,7 +144,7 @@ impl Connection {
 
     /// The group that has not committed in time, if its backpressure holds up a stream of
     /// another group. Giving up would not help the streams of the same group.
-    fn stalled_group(&mut self) -> Option<u32> {
+    fn stalled_group(&mut self) -> Option<GroupId> {
         let (group, ticks) = self.streams.age_oldest_batch(&self.client)?;
         let mut streams = self.used_streams();
         let is_stalled = ticks >= TIMEOUT_TICKS

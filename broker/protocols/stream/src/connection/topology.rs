@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use leveret_amqp_codec::FieldTable;
+use leveret_bytes::Location;
 use leveret_node::session::{ClientSession, Fault, QueueSpec};
 use leveret_node::streams::{
     SuspendedRequest, declare_partition, declare_super_stream, read_metadata,
 };
-use leveret_storage::Location;
 use leveret_stream_codec::Code;
 use leveret_topology::{Destination, Name, Permission, SuperStream, stream_arguments, stream_name};
 

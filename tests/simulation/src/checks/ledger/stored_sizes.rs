@@ -5,7 +5,7 @@ use leveret_stream_codec::StoredChunk;
 
 use super::{CopyId, Ledger, Machine, MessageCopy, State};
 use crate::checks::{Check, raft};
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 /// The overhead of a message, as the manual defines it.
 pub(super) fn overhead_of(message: &Message) -> u64 {
@@ -38,7 +38,7 @@ impl Ledger {
     /// Judges the count of a machine that has just taken a queue over, or applied an entry.
     pub(super) fn check_overhead(
         &mut self,
-        node: NodeId,
+        node: NodeIndex,
         queue: u64,
         count: Option<OverheadCount>,
     ) {

@@ -11,7 +11,7 @@ const UNASKED: &str = "no request or setting asked for";
 
 impl Run {
     /// Removes the binding of `queue` from 900 ms to 1100 ms.
-    fn unbind(&mut self, queue: QueueId) {
+    fn unbind(&mut self, queue: QueueIndex) {
         let absence = period(Stage::Queue(queue), 900, 1100);
         self.history.absences.push(absence);
     }

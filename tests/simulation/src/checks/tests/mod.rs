@@ -7,7 +7,7 @@ mod model;
 use super::*;
 use crate::workload::rules::{Overflow, Rules, Strategy};
 use crate::workload::topology::{Outlet, Queue, Route};
-use crate::world::{Disturbance, DisturbanceKind, NodeId};
+use crate::world::{Disturbance, DisturbanceKind, NodeIndex};
 
 /// One chain. Connection 0 publishes at time 0, and connections 1 and 2 consume on nodes 1 and 2.
 struct Run {
@@ -103,7 +103,7 @@ impl Run {
         self.deliver(message, 1, Some(Verdict::Ack))
     }
 
-    fn disturb(&mut self, kind: DisturbanceKind, node: NodeId) {
+    fn disturb(&mut self, kind: DisturbanceKind, node: NodeIndex) {
         self.faults.disturbances.push(Disturbance {
             from_ms: 0,
             until_ms: 1000,

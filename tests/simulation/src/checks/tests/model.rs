@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use leveret_amqp_codec::BasicProperties;
+use leveret_bytes::QueueId;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::EntryReader;
 use leveret_queue::history::{Event, Hold};
@@ -32,7 +33,7 @@ pub(super) fn stored(id: MessageId) -> leveret_queue::Message {
         priority: 0,
         time_ms: 0,
     };
-    entry.enqueue(&[1], &message, true);
+    entry.enqueue(&[QueueId(1)], &message, true);
     let entry = entry.finish(None);
     let reader = EntryReader::new(&entry).unwrap();
     reader.message(&reader.ops().next().unwrap().unwrap())
@@ -50,21 +51,21 @@ impl Run {
         run
     }
 
-    pub(super) fn event(&mut self, at_ms: u64, queue: QueueId, event: Event<'_>) {
+    pub(super) fn event(&mut self, at_ms: u64, queue: QueueIndex, event: Event<'_>) {
         self.ledger.record(at_ms, 1, queue as u64, event);
     }
 
-    fn hold(&mut self, at_ms: u64, queue: QueueId, hold: Hold) {
+    fn hold(&mut self, at_ms: u64, queue: QueueIndex, hold: Hold) {
         self.ledger.record_hold(at_ms, 1, queue as u64, hold);
     }
 
-    pub(super) fn declare(&mut self, queue: QueueId, name: &str) {
+    pub(super) fn declare(&mut self, queue: QueueIndex, name: &str) {
         self.event(0, queue, Event::Declared { vhost: "/", name });
         self.event(0, queue, Event::Began);
     }
 
     /// A message's sequence number is one above its id.
-    pub(super) fn enqueue(&mut self, at_ms: u64, queue: QueueId, id: MessageId) {
+    pub(super) fn enqueue(&mut self, at_ms: u64, queue: QueueIndex, id: MessageId) {
         let seq = id as u64 + 1;
         self.event(at_ms, queue, Event::Admitted(seq, &stored(id)));
         self.event(at_ms, queue, Event::Enqueued(seq..seq + 1));

@@ -22,7 +22,7 @@ use super::Procedure;
 use crate::host::new_process;
 use crate::kernel::Process;
 use crate::network;
-use crate::world::{CLIENTS, NodeId, OUTSIDE, Role};
+use crate::world::{CLIENTS, NodeIndex, OUTSIDE, Role};
 use clients::{EXCHANGE, EXPIRES_MS, Ledger, QUEUES, TEMPORARY};
 
 pub(super) const OUTCOMES: [&str; 2] = [
@@ -235,7 +235,7 @@ impl Migration {
         bridge
     }
 
-    fn node(&self, side: Side) -> NodeId {
+    fn node(&self, side: Side) -> NodeIndex {
         match side {
             Side::Nodes => self.procedure.member(),
             Side::Outside => OUTSIDE,

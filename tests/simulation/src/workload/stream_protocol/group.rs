@@ -8,7 +8,7 @@ use super::link::{Link, Result, parse};
 use super::{STREAM, reader, require};
 use crate::checks::{Check, Faults};
 use crate::workload::Context;
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 const NAME: &str = "group";
 /// A super stream whose second partition is the stream. Its second member is the active one.
@@ -24,7 +24,7 @@ pub(super) struct Group {
 /// The time from a member's activation to the last frame that it has handled as the active one.
 #[derive(Clone, Copy, Debug)]
 struct Turn {
-    node: NodeId,
+    node: NodeIndex,
     joined_ms: u64,
     from_ms: u64,
     until_ms: u64,

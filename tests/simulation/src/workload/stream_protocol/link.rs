@@ -12,13 +12,13 @@ use crate::network;
 use crate::workload::Context;
 use crate::workload::connection::REPLY_TIMEOUT_MS;
 use crate::workload::topology::VHOST;
-use crate::world::NodeId;
+use crate::world::NodeIndex;
 
 pub(super) type Result<T> = std::result::Result<T, String>;
 
 pub(super) struct Link {
     pub cx: Context,
-    pub node: NodeId,
+    pub node: NodeIndex,
     pub client: StreamClient,
     /// The faults had ended when it was opened.
     pub is_final: bool,

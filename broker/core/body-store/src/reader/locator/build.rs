@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::io::{ErrorKind, IoSlice};
 use std::sync::Arc;
 
+use leveret_bytes::{Location, QueueId};
 use leveret_cluster::{METADATA_GROUP, STAGED};
 use leveret_queue::entry::{EntryError, EntryReader, Op, batch};
-use leveret_queue::{Message, QueueId, Run, Seq};
+use leveret_queue::{Message, Run, Seq};
 use leveret_storage::record::{HEADER_BYTES, stored_bytes};
-use leveret_storage::{Journal, Location, ReadError, Record, RecordHeader, RecordKind};
+use leveret_storage::{Journal, ReadError, Record, RecordHeader, RecordKind};
 
 use super::Locators;
 use super::format::{Item, Stretch};
@@ -80,9 +81,9 @@ fn add_items(record: &Record, items: &mut Vec<Item>) -> Result<(), EntryError> {
             let message = op.record().is_none().then(|| reader.message(&op));
             let bytes = message.as_ref().map_or(&[][..], Message::op_bytes);
             let item = Item {
-                queue: 0,
+                queue: QueueId(0),
                 seq: 0,
-                group: header.group as u16,
+                group: header.group.0 as u16,
                 record: start,
                 record_end: start + stored_bytes(record.payload.len()) as u32,
                 is_staged: header.kind == RecordKind::Relocated && header.index == STAGED,
@@ -160,8 +161,8 @@ impl LocatorBuilder {
 
     /// Whether a whole stretch waits for [`LocatorBuilder::build_next`].
     pub fn is_behind(&self) -> bool {
-        let full = self.next.to_u64().saturating_add(STRETCH_BYTES.into());
-        full <= self.limit().to_u64()
+        let full = self.next.0.saturating_add(STRETCH_BYTES.into());
+        full <= self.limit().0
     }
 
     /// Handles the next stretch, if there is one. It reads from the page cache only.

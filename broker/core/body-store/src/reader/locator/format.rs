@@ -1,7 +1,7 @@
 //! The name and the bytes of a locator file. `storage/FORMAT.md` section 8 describes them.
 
-use leveret_queue::{QueueId, Seq, varint};
-use leveret_storage::Location;
+use leveret_bytes::{Location, QueueId};
+use leveret_queue::{Seq, varint};
 
 const SUFFIX: &str = ".locator";
 /// Bytes of a slot of the table: a queue's id, and the offset and length of its list.
@@ -75,13 +75,13 @@ impl Stretch {
 
     /// The offset in the file from which a queue's slot is searched.
     pub fn probe_offset(&self, queue: QueueId) -> u64 {
-        let hash = queue.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let hash = queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         hash % u64::from(self.slots) * SLOT_BYTES as u64
     }
 
     /// The checksum of a list, bound to the journal, the stretch and the queue.
     fn checksum(&self, journal: [u8; 16], queue: QueueId, items: &[u8]) -> u32 {
-        let words = [self.start.to_u64(), self.end().to_u64(), queue].map(u64::to_le_bytes);
+        let words = [self.start.0, self.end().0, queue.0].map(u64::to_le_bytes);
         let parts = [&journal[..], words.as_flattened(), items];
         parts.into_iter().fold(0, crc32c::crc32c_append)
     }

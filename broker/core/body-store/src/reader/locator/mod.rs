@@ -16,7 +16,8 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_storage::{Journal, Location};
+use leveret_bytes::Location;
+use leveret_storage::Journal;
 use parking_lot::RwLock;
 
 pub use self::build::LocatorBuilder;

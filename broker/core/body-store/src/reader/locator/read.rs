@@ -2,7 +2,8 @@
 
 use std::io::ErrorKind;
 
-use leveret_queue::{EntryBuf, Location, Message, QueueId, StoreError, Stored};
+use leveret_bytes::{Location, QueueId};
+use leveret_queue::{EntryBuf, Message, StoreError, Stored};
 use leveret_storage::disk::{Advice, DiskFile};
 
 use super::Locators;
@@ -35,8 +36,8 @@ fn read(file: &dyn DiskFile, buffer: &mut [u8], offset: u64, mode: Mode) -> Resu
     })
 }
 
-fn in_journal(position: Location) -> leveret_storage::Location {
-    leveret_storage::Location::from_u64(position.0 & !Location::PAGED)
+fn in_journal(position: Location) -> Location {
+    Location(position.0 & !Location::PAGED)
 }
 
 /// The parts of `items` that one read each can get.

@@ -1,6 +1,7 @@
 use std::path::Path;
 
-use leveret_queue::{Location, QueueId, Seq};
+use leveret_bytes::{Location, QueueId};
+use leveret_queue::Seq;
 
 use super::{Arc, LocatorBuilder};
 use crate::reader::piece::{Mode, Wanted};
@@ -40,7 +41,7 @@ fn read(
     let walked = shared.walk(&wanted, Mode::Blocking, (usize::MAX, usize::MAX), &mut out);
     assert!(
         out.iter()
-            .all(|m| m.message.body().iter().all(|b| *b == queue as u8))
+            .all(|m| m.message.body().iter().all(|b| *b == queue.0 as u8))
     );
     let found = out
         .iter()
@@ -49,7 +50,6 @@ fn read(
 }
 
 fn file_of(reader: &Reader, at: Location) -> Option<std::path::PathBuf> {
-    let at = leveret_storage::Location::from_u64(at.0);
     let stretch = reader.shared.locators[0].stretch_at(at)?;
     Some(Path::new("data").join(stretch.name()))
 }

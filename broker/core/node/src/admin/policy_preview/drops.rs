@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_queue::Seq;
 use leveret_topology::setting::{EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES};
-use leveret_topology::{Overflow, QueueId, QueueInfo, QueueType};
+use leveret_topology::{Overflow, QueueInfo, QueueType};
 
 use super::PreviewedDrop;
 use crate::QueueReports;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use leveret_replication::Bundle;
-use leveret_topology::{MoveObstacle, Name, NodeInfo, Outlook, QueueId, QueueInfo, Topology};
+use leveret_topology::{MoveObstacle, Name, NodeInfo, Outlook, QueueInfo, Topology};
 use litemap::LiteMap;
 
 use super::{PreviewedMove, PreviewedNode};
@@ -31,7 +31,7 @@ struct Report<'a> {
     vhost: &'a Name,
     moves: Vec<PreviewedMove>,
     /// The bytes that the moves need on each node.
-    needed: LiteMap<u64, u64>,
+    needed: LiteMap<NodeId, u64>,
 }
 
 /// The moves that follow if `queues` of `vhost` get other replicas, and the space that they need.
@@ -44,7 +44,7 @@ pub(super) fn predict(
 ) -> (Vec<PreviewedMove>, Vec<PreviewedNode>) {
     let estimate = |id: &QueueId| {
         let counts = topology.queue_by_id(*id).and_then(|queue| census.of(queue));
-        counts.map_or(Bundle::unread(id.0, 0, 0), |counts| unread(counts.view))
+        counts.map_or(Bundle::unread(*id, 0, 0), |counts| unread(counts.view))
     };
     let space = mover.space();
     // The real plan takes the queues in the order of their ids.
@@ -112,7 +112,7 @@ fn reason(delay: &Delay) -> String {
 }
 
 impl Report<'_> {
-    fn reserve(&mut self, nodes: &BTreeSet<u64>, bundles: &[Bundle]) {
+    fn reserve(&mut self, nodes: &BTreeSet<NodeId>, bundles: &[Bundle]) {
         let bytes: u64 = bundles.iter().map(|bundle| bundle.bytes).sum();
         for node in nodes {
             *self.needed.entry(*node).or_default() += bytes;
@@ -122,18 +122,18 @@ impl Report<'_> {
     fn list(
         &mut self,
         source: GroupId,
-        target: &BTreeSet<u64>,
+        target: &BTreeSet<NodeId>,
         bundles: &[Bundle],
         delay: Option<&Delay>,
     ) {
         let topology = self.topology;
-        let name = |node: &u64| topology.node(*node).map(|info| info.name.clone());
+        let name = |node: &NodeId| topology.node(*node).map(|info| info.name.clone());
         let from = Vec::from_iter(topology.holders_of(source).iter().filter_map(name));
         let to = Vec::from_iter(target.iter().filter_map(name));
         for bundle in bundles {
             let apart: u64 = bundle.queues.iter().map(|(_, bytes)| bytes).sum();
             for (id, own) in &bundle.queues {
-                let queue = topology.queue_by_id(QueueId(*id));
+                let queue = topology.queue_by_id(*id);
                 // The caller may have no access to other virtual hosts.
                 let Some(queue) = queue.filter(|queue| queue.vhost == *self.vhost) else {
                     continue;

@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use leveret_bytes::NodeId;
+
 use super::vhosts::VhostBlocks;
 use super::{Alarms, Limits, Quorum};
 use crate::base::event_backlog::Events;
@@ -14,7 +16,7 @@ pub(crate) trait AlarmPeers: Send + Sync {
     /// Sends this node's alarms to all peers.
     fn broadcast_alarms(&self, memory: bool, disk: bool);
     /// A peer's name, for the log; `None` unless this node is a member.
-    fn peer_name(&self, id: u64) -> Option<String>;
+    fn peer_name(&self, id: NodeId) -> Option<String>;
 }
 
 /// Blocks and unblocks the publishers of a node.
@@ -83,7 +85,7 @@ impl Blocker {
 
     /// Records a peer's alarms, or clears them when the peer is gone. They block this node's
     /// publishers unless they are contained.
-    pub(crate) fn set_peer_alarms(&self, node: u64, memory: bool, disk: bool) {
+    pub(crate) fn set_peer_alarms(&self, node: NodeId, memory: bool, disk: bool) {
         let limits = self.alarms.limits();
         let was_blocked = self.alarms.any();
         if self.alarms.set_peer(node, memory, disk) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_queue::EntryBuilder;
 use parking_lot::Mutex;
 

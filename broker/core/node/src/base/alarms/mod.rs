@@ -11,6 +11,7 @@ pub(crate) mod vhosts;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leveret_bytes::NodeId;
 use leveret_config::{Limit, ResourcesConfig};
 use litemap::LiteMap;
 use parking_lot::{Mutex, MutexGuard};
@@ -44,11 +45,11 @@ impl Limits {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Quorum {
     /// This node's id.
-    pub(crate) own: u64,
+    pub(crate) own: NodeId,
     /// A commit needs a majority of each of these sets.
-    pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    pub(crate) voter_sets: Vec<BTreeSet<NodeId>>,
     /// This node and its reachable peers.
-    pub(crate) up: BTreeSet<u64>,
+    pub(crate) up: BTreeSet<NodeId>,
 }
 
 /// The state of all alarms that affect this node.
@@ -58,7 +59,7 @@ pub struct Alarms {
     disk: AtomicBool,
     minority: AtomicBool,
     /// (memory, disk) alarms of other nodes by node id.
-    others: Mutex<LiteMap<u64, (bool, bool)>>,
+    others: Mutex<LiteMap<NodeId, (bool, bool)>>,
     /// `others` is not empty.
     any_peer: AtomicBool,
     /// `None` where alarms are never contained: on a standalone node, before a member has the
@@ -120,7 +121,7 @@ impl Alarms {
     }
 
     /// The peers that have an alarm, unless alarms are cluster-wide.
-    pub(crate) fn pausable_peers(&self) -> BTreeSet<u64> {
+    pub(crate) fn pausable_peers(&self) -> BTreeSet<NodeId> {
         match *self.quorum.lock() {
             Some(_) => self.others.lock().keys().copied().collect(),
             None => BTreeSet::new(),
@@ -143,7 +144,7 @@ impl Alarms {
         let quorum = self.quorum.lock();
         let contained = quorum.as_ref().is_some_and(|quorum| {
             let others = self.others.lock();
-            let can_write = |id: &u64| {
+            let can_write = |id: &NodeId| {
                 if *id == quorum.own {
                     !self.memory() && !self.disk()
                 } else {
@@ -157,7 +158,7 @@ impl Alarms {
     }
 
     /// Sets another node's alarms. Returns whether they changed.
-    pub(crate) fn set_peer(&self, node: u64, memory: bool, disk: bool) -> bool {
+    pub(crate) fn set_peer(&self, node: NodeId, memory: bool, disk: bool) -> bool {
         let mut others = self.others.lock();
         let before = if memory || disk {
             others.insert(node, (memory, disk))
@@ -174,7 +175,7 @@ impl Alarms {
     }
 
     /// The other nodes that have an alarm, as (node, memory, disk).
-    pub fn others(&self) -> Vec<(u64, bool, bool)> {
+    pub fn others(&self) -> Vec<(NodeId, bool, bool)> {
         let others = self.others.lock();
         others
             .iter()
@@ -257,10 +258,10 @@ mod tests {
     #[test]
     fn alarms_block_everyone_only_without_a_healthy_majority() {
         let alarms = Alarms::new(&ResourcesConfig::default(), 1 << 30);
-        let set_up = |up: &[u64]| {
+        let set_up = |up: &[NodeId]| {
             alarms.set_quorum(Quorum {
-                own: 1,
-                voter_sets: vec![BTreeSet::from([1, 2, 3])],
+                own: NodeId(1),
+                voter_sets: vec![BTreeSet::from([1, 2, 3].map(NodeId))],
                 up: up.iter().copied().collect(),
             })
         };
@@ -268,16 +269,16 @@ mod tests {
             assert_eq!(alarms.any(), alarms.reason().is_some());
             alarms.reason()
         };
-        set_up(&[1, 2, 3]);
-        alarms.set_peer(2, true, true);
+        set_up(&[1, 2, 3].map(NodeId));
+        alarms.set_peer(NodeId(2), true, true);
         assert_eq!(blocked(), None);
         alarms.set(false, true);
         assert_eq!(blocked().as_deref(), Some("low on disk & memory"));
-        alarms.set_peer(2, false, false);
+        alarms.set_peer(NodeId(2), false, false);
         assert_eq!(blocked(), None, "the others store this node's publishes");
-        assert!(set_up(&[1, 2]));
+        assert!(set_up(&[1, 2].map(NodeId)));
         assert_eq!(blocked().as_deref(), Some("low on disk"));
-        assert!(set_up(&[1, 2, 3]));
+        assert!(set_up(&[1, 2, 3].map(NodeId)));
         alarms.set(true, true);
         assert_eq!(blocked().as_deref(), Some("low on memory"));
     }
@@ -285,15 +286,15 @@ mod tests {
     #[test]
     fn alarms_of_other_nodes_block_and_clear_independently() {
         let alarms = Alarms::new(&ResourcesConfig::default(), 1 << 30);
-        assert!(alarms.set_peer(2, true, false));
-        assert!(!alarms.set_peer(2, true, false));
-        assert!(alarms.set_peer(3, false, true));
+        assert!(alarms.set_peer(NodeId(2), true, false));
+        assert!(!alarms.set_peer(NodeId(2), true, false));
+        assert!(alarms.set_peer(NodeId(3), false, true));
         assert!(alarms.any() && !alarms.memory() && !alarms.disk());
         assert_eq!(alarms.reason().as_deref(), Some("low on disk & memory"));
-        assert!(alarms.set_peer(2, false, false));
+        assert!(alarms.set_peer(NodeId(2), false, false));
         assert_eq!(alarms.reason().as_deref(), Some("low on disk"));
-        assert!(alarms.set_peer(3, false, false));
-        assert!(!alarms.set_peer(3, false, false));
+        assert!(alarms.set_peer(NodeId(3), false, false));
+        assert!(!alarms.set_peer(NodeId(3), false, false));
         assert!(!alarms.any() && alarms.reason().is_none());
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_topology::{Name, OwnerId};
 use parking_lot::Mutex;
 

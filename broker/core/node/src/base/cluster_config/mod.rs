@@ -2,7 +2,7 @@
 
 pub(crate) mod listener;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use leveret_cluster::name::{BadName, NodeAddress, NodeName};
 use leveret_cluster::peers::{Me, PeersConfig};
 use leveret_cluster::raft::group::GroupConfig;
@@ -39,11 +39,7 @@ pub(crate) fn silence(config: &Config) -> FailureTimeout {
     FailureTimeout::from_millis(config.cluster.silence_ms)
 }
 
-pub(crate) fn group_config(
-    base: &Base,
-    group: leveret_cluster::GroupId,
-    me: MemberId,
-) -> GroupConfig {
+pub(crate) fn group_config(base: &Base, group: GroupId, me: MemberId) -> GroupConfig {
     GroupConfig {
         log_keep_bytes: base.config.cluster.log_keep_bytes,
         timing: leveret_cluster::raft::group::Timing::of(silence(&base.config)),

@@ -5,8 +5,9 @@
 
 use bytes::Bytes;
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::Location;
 use leveret_cluster::GroupLog;
-use leveret_storage::{Location, Record, ReplayError};
+use leveret_storage::{Record, ReplayError};
 use leveret_topology::{Command, Outcome, Refusal, Topology};
 
 const COMMAND: u8 = 1;

@@ -9,7 +9,7 @@ mod shovels;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_cluster::version::Version;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_host::sync::WaitMutex;
@@ -27,7 +27,7 @@ pub struct GroupMetadata {
     /// Index of the last metadata command applied on this node.
     pub index: u64,
     /// The group's queues and their settings.
-    pub queues: Vec<(u64, Settings)>,
+    pub queues: Vec<(QueueId, Settings)>,
     /// Metadata index at which the group was last recreated, or 0 if it has kept its log.
     pub formed: u64,
     /// The current session id (node and boot number) of every node in the metadata.
@@ -180,7 +180,7 @@ impl SharedTopology {
         let emptied = topology.formed(group).filter(|_| !is_inherited);
         let group_metadata = GroupMetadata {
             index: metadata.next_index.saturating_sub(1),
-            queues: queues.map(|q| (q.id.0, settings(q, version))).collect(),
+            queues: queues.map(|q| (q.id, settings(q, version))).collect(),
             formed: emptied.map_or(0, |formed| formed.index),
             lives: topology.nodes().map(session_id).collect(),
             up: lives_up(&topology),

@@ -1,8 +1,8 @@
 //! Remembers which queues were declared, deleted or moved, so that the meter of `max-bytes` need not
 //! list all queues after each command.
 
-use leveret_cluster::GroupId;
-use leveret_topology::{Outcome, QueueId};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_topology::Outcome;
 
 /// After more changes, the reader lists all queues again.
 const CHANGES_MAX: usize = 4096;

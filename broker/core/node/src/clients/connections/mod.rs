@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize,
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+use leveret_bytes::QueueId;
 use leveret_config::Protocol;
 use leveret_stats::{Counted, Flow, Look, ProtocolName, Series, VhostReport, Window};
 use leveret_topology::{Name, OwnerId, Topology};
@@ -494,14 +495,14 @@ impl Connections {
     /// Like [`Connections::channels`], for the connections that have consumed or got from a queue.
     pub fn channels_of_readers(
         &self,
-        queue: u64,
+        queue: QueueId,
     ) -> Vec<(Arc<ConnectionInfo>, Vec<ChannelReport>)> {
         let readers = self.readers.lock().of(queue);
         Self::ask_for_channels(readers.iter().filter_map(|id| self.get(*id)).collect())
     }
 
     /// Has the connections that read from a queue apply its new policy to their consumers.
-    pub(crate) fn check_consumers_of(&self, queue: u64, check: ConsumerCheck) {
+    pub(crate) fn check_consumers_of(&self, queue: QueueId, check: ConsumerCheck) {
         let readers = self.readers.lock().of(queue);
         for reader in readers.into_iter().filter_map(|id| self.get(id)) {
             reader.outbox.request_consumer_check(check);
@@ -512,7 +513,7 @@ impl Connections {
     /// publishers of the stream protocol, which have no consumer that could be cancelled. The
     /// queue's AMQP 1.0 senders are woken too.
     pub(crate) fn queue_deleted(&self, queue: &leveret_topology::QueueInfo) {
-        let senders = self.senders.lock().remove_queue(queue.id.0);
+        let senders = self.senders.lock().remove_queue(queue.id);
         for sender in senders.into_iter().filter_map(|id| self.get(id)) {
             sender
                 .traffic
@@ -520,7 +521,7 @@ impl Connections {
                 .store(true, Ordering::Release);
             sender.outbox.wake();
         }
-        let readers = self.readers.lock().remove_queue(queue.id.0);
+        let readers = self.readers.lock().remove_queue(queue.id);
         if queue.kind == leveret_topology::QueueType::Stream {
             for reader in readers.into_iter().filter_map(|id| self.get(id)) {
                 reader.outbox.wake();

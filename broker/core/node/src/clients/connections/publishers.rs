@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_stats::{PUBLISHERS_MAX, Publishes, PublishingConnection, QueueActivity};
 use leveret_topology::{Name, OwnerId};
 use rustc_hash::FxHashMap;
@@ -149,10 +149,7 @@ impl Publishers {
         }
         self.pruned_ms = now_ms;
         self.queues.retain(|id, lists| {
-            now_ms < lists.at_ms + RETENTION_MS
-                && topology
-                    .queue_by_id(leveret_topology::QueueId(*id))
-                    .is_some()
+            now_ms < lists.at_ms + RETENTION_MS && topology.queue_by_id(*id).is_some()
         });
         self.queues.shrink_to_fit();
     }

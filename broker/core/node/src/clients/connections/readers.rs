@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_topology::OwnerId;
 
 /// Pairs of a queue and a connection. A pair stays until either of them ends.
@@ -36,7 +36,7 @@ impl Readers {
     }
 
     pub fn remove_connection(&mut self, connection: OwnerId) {
-        let pairs = (connection, 0)..=(connection, QueueId::MAX);
+        let pairs = (connection, QueueId(0))..=(connection, QueueId::MAX);
         while let Some(&(_, queue)) = self.by_connection.range(pairs.clone()).next() {
             self.remove(queue, connection);
         }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 
+use leveret_bytes::QueueId;
 use leveret_stats::{StreamConsumerReport, StreamEndpoint, StreamPublisherReport};
 use leveret_topology::{Name, OwnerId, QueueInfo};
 use parking_lot::Mutex;
@@ -94,7 +95,7 @@ impl ListedSubscription {
 
 #[derive(Debug)]
 struct Entry<T> {
-    stream_id: u64,
+    stream_id: QueueId,
     stream: Name,
     counters: Weak<T>,
 }
@@ -112,7 +113,7 @@ impl<T> Default for Listing<T> {
 impl<T> Listing<T> {
     pub fn insert(&self, connection: OwnerId, id: u8, stream: &QueueInfo, counters: &Arc<T>) {
         let entry = Entry {
-            stream_id: stream.id.0,
+            stream_id: stream.id,
             stream: stream.name.clone(),
             counters: Arc::downgrade(counters),
         };

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-use leveret_queue::{ConsumerSlot, QueueId};
+use leveret_bytes::QueueId;
+use leveret_queue::ConsumerSlot;
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 

@@ -2,7 +2,7 @@
 //!
 //! Only the types other than classic are counted, once per run of messages. The rest is classic.
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_stats::MessageStats;
 use leveret_topology::QueueType;
 use rustc_hash::FxHashMap;

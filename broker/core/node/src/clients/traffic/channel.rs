@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_amqp_codec::FieldTable;
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_stats::{Look, MessageStats, Numbers, Series, Window};
 use leveret_topology::{QueueInfo, QueueType};
 use parking_lot::Mutex;
@@ -217,7 +217,7 @@ impl Publishes {
             _ if run == 0 => {}
             [] => {}
             [queue] => {
-                self.single.push((queue.id.0, run));
+                self.single.push((queue.id, run));
                 if self.single.len() == SINGLE_MAX {
                     self.add_single(totals);
                 }
@@ -450,7 +450,7 @@ impl Flow {
     #[inline]
     fn of_queue(&mut self, queue: &Arc<QueueInfo>) -> &mut Deliveries {
         match &mut self.deliveries {
-            Some(last) if last.queue == queue.id.0 => {}
+            Some(last) if last.queue == queue.id => {}
             _ => self.switch_queue(queue),
         }
         self.deliveries.get_or_insert_with(Deliveries::default)
@@ -458,7 +458,7 @@ impl Flow {
 
     fn switch_queue(&mut self, queue: &Arc<QueueInfo>) {
         self.end_deliveries();
-        let id = queue.id.0;
+        let id = queue.id;
         let mut tracked = self.queues.get(&id).cloned();
         if tracked.is_none() && self.queues.len() < TRACKED_MAX {
             let of_queue = Arc::new(OfQueue {
@@ -591,10 +591,7 @@ impl Flow {
             self.deliveries = None;
         }
         if self.queues.remove(&queue).is_some() {
-            self.totals
-                .queues
-                .lock()
-                .retain(|of| of.queue.id.0 != queue);
+            self.totals.queues.lock().retain(|of| of.queue.id != queue);
         }
     }
 

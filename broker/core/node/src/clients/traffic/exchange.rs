@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_stats::{Counted, ExchangeReport, Exchanges, Look, MessageStats, Series, Window};
 use leveret_topology::{Name, QueueInfo, Topology};
 use parking_lot::Mutex;
@@ -88,7 +88,7 @@ impl ExchangeFlow {
         let out = count.saturating_mul(queues.len() as u64);
         self.outgoing.fetch_add(out, Ordering::Relaxed);
         if queues.len() <= ROUTE_MAX {
-            self.add_to(queues.iter().map(|queue| (queue.id.0, count)));
+            self.add_to(queues.iter().map(|queue| (queue.id, count)));
         }
     }
 
@@ -118,7 +118,7 @@ impl ExchangeFlow {
         (self.unroutable.each_ref()).map(|count| count.load(Ordering::Relaxed))
     }
 
-    fn sample(&self, look: &mut Look, exists: impl Fn(u64) -> bool) {
+    fn sample(&self, look: &mut Look, exists: impl Fn(QueueId) -> bool) {
         self.series.lock().look(look, self.totals());
         self.unroutable_series.lock().look(look, self.unroutable());
         let mut queues = self.queues.lock();
@@ -133,7 +133,7 @@ impl ExchangeFlow {
         let [incoming, outgoing] = self.totals();
         let series = self.series.lock();
         let queues = self.queues.lock();
-        let of = |(id, queue): (&u64, &ToQueue)| -> (u64, Counted) {
+        let of = |(id, queue): (&QueueId, &ToQueue)| -> (QueueId, Counted) {
             (*id, queue.series.counted(0, queue.count, window))
         };
         ExchangeReport {
@@ -154,7 +154,7 @@ impl ExchangeFlow {
 #[derive(Clone, Copy)]
 enum Listed {
     None,
-    One(u64),
+    One(QueueId),
     All,
 }
 
@@ -210,11 +210,7 @@ impl ExchangeFlows {
             }
             exists
         });
-        let exists = |id| {
-            topology
-                .queue_by_id(leveret_topology::QueueId(id))
-                .is_some()
-        };
+        let exists = |id| topology.queue_by_id(id).is_some();
         for flow in flows.values() {
             flow.sample(look, exists);
         }

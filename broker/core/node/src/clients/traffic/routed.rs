@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_queue::QueueId;
+use leveret_bytes::QueueId;
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
@@ -43,18 +43,14 @@ impl Routed {
         } else if self.routes.len() < ROUTES_MAX {
             self.routes.insert(address, (Arc::clone(route), messages));
         } else {
-            route
-                .iter()
-                .for_each(|queue| self.add(queue.id.0, messages));
+            route.iter().for_each(|queue| self.add(queue.id, messages));
         }
     }
 
     /// The messages for each queue.
     pub(crate) fn by_queue(mut self) -> impl Iterator<Item = (QueueId, u64)> {
         for (route, messages) in std::mem::take(&mut self.routes).into_values() {
-            route
-                .iter()
-                .for_each(|queue| self.add(queue.id.0, messages));
+            route.iter().for_each(|queue| self.add(queue.id, messages));
         }
         self.first.into_iter().chain(self.queues)
     }

@@ -1,6 +1,6 @@
 //! The errors of joining and forming a cluster.
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_cluster::bootstrap::outdated::OutdatedPeer;
 use leveret_cluster::identity::IdentityError;
 use leveret_cluster::name::{BadName, NodeName};

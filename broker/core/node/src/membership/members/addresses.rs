@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::address_book;
 use leveret_cluster::peers::Peer;
 
@@ -13,7 +14,12 @@ use crate::membership::members::Membership;
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Membership {
-    pub(crate) fn update_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {
+    pub(crate) fn update_peers(
+        &self,
+        peers: &[Peer],
+        forgotten: BTreeSet<NodeId>,
+        before: &[Peer],
+    ) {
         let connections = self.rpc.peers();
         let is_removed = |peer: &&Peer| !peers.iter().any(|p| p.node == peer.node);
         // After a start, `before` is empty, and the connections are those of the address book.
@@ -34,7 +40,7 @@ impl Membership {
 
     /// Waits until the address book lacks the removed `node`. The repair of a damaged store has only
     /// that file, and would wait for the node forever. Blocks: do not call on a runtime thread.
-    pub(super) fn await_address_book_without(&self, node: u64) {
+    pub(super) fn await_address_book_without(&self, node: NodeId) {
         let until = leveret_host::now() + SAVE_TIMEOUT;
         let is_saved = || {
             self.saved_peers

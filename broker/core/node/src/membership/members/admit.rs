@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::message::{Joined, Joiner};
 use leveret_cluster::ids::DiskId;
@@ -41,9 +42,9 @@ impl Membership {
                 {
                     return Ok(self.join_response(&topology, known.id));
                 }
-                topology.last_node() + 1
+                NodeId(topology.last_node().0 + 1)
             };
-            if id > NODE_MAX {
+            if id.0 > NODE_MAX {
                 return Err(MembershipError::NoFreeId);
             }
             let admit = Command::AdmitNode(AdmitNode {
@@ -53,7 +54,7 @@ impl Membership {
                 disk: joiner.disk_id,
             });
             match self.groups.submit(&admit, ADMIT_TIMEOUT).await {
-                Ok(_) => tracing::info!(node = id, name, "admitted a node to the cluster"),
+                Ok(_) => tracing::info!(node = id.0, name, "admitted a node to the cluster"),
                 // Another node was admitted under this id meanwhile.
                 Err(_) if self.base.topology().last_node() >= id => {}
                 Err(refusal) => return Err(refusal.into()),
@@ -61,7 +62,7 @@ impl Membership {
         }
     }
 
-    pub(super) fn join_response(&self, topology: &Topology, node: u64) -> Joined {
+    pub(super) fn join_response(&self, topology: &Topology, node: NodeId) -> Joined {
         let mut joined = Joined {
             cluster: self.rpc.peers().me().cluster,
             queue_groups: self.groups.queue_groups(),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{MemberId, NodeId};
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
@@ -75,7 +75,8 @@ impl Membership {
             checked_at = leveret_host::now();
             let (peers, forgotten) = {
                 let topology = self.base.topology();
-                let forgotten: BTreeSet<u64> = topology.forgotten_nodes().map(|n| n.id).collect();
+                let forgotten: BTreeSet<NodeId> =
+                    topology.forgotten_nodes().map(|n| n.id).collect();
                 (self.directory.known(&topology), forgotten)
             };
             if forgotten.contains(&self.groups.id()) {
@@ -174,7 +175,7 @@ impl Membership {
             }
             let this = Arc::clone(self);
             leveret_host::spawn(async move {
-                tracing::info!(group, ?step, "changing the members of a group");
+                tracing::info!(group = group.0, ?step, "changing the members of a group");
                 if matches!(step, Step::Add(_)) && leveret_cluster::is_placed(group) {
                     // The node has room for the live messages. The log also has removed ones.
                     let _ = tokio::time::timeout(COMPACTION_TIMEOUT, raft.compact_log()).await;
@@ -186,7 +187,7 @@ impl Membership {
                     _ => raft.take_step(step).await,
                 };
                 if let Err(error) = &taken {
-                    tracing::debug!(group, ?step, %error, "membership change failed; retrying");
+                    tracing::debug!(group = group.0, ?step, %error, "membership change failed; retrying");
                 }
                 if taken.is_err() || matches!(step, Step::HandOver(_)) {
                     tokio::time::sleep(STEP_BACKOFF).await;
@@ -219,7 +220,7 @@ impl Membership {
         raft: &Arc<NodeGroup>,
         stay: &BTreeSet<MemberId>,
         demote: &BTreeSet<MemberId>,
-        up: &BTreeSet<u64>,
+        up: &BTreeSet<NodeId>,
     ) {
         let Some(&demoted) = demote.iter().min_by_key(|id| **id == raft.member()) else {
             return;

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_cluster::bootstrap::Answer;
 use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::identity::{Identity, Phase};
@@ -19,7 +20,7 @@ use leveret_cluster::wire::hello::random;
 use leveret_cluster::{LogStore, Recovered, is_durable};
 use leveret_storage::disk::{Disk, HostDisk};
 use leveret_topology::{
-    ChangeNode, Command, MoveChange, NodeInfo, NodeState, PlacedReplica, PlacementChange, QueueId,
+    ChangeNode, Command, MoveChange, NodeInfo, NodeState, PlacedReplica, PlacementChange,
     ReplicaState, Topology,
 };
 
@@ -75,7 +76,7 @@ pub fn begin(
 
 /// The next change that leaves every placed group to node `own` alone. A group of which it has no
 /// replica is recreated empty.
-pub(crate) fn claim_placed_group(topology: &Topology, own: u64) -> Option<PlacementChange> {
+pub(crate) fn claim_placed_group(topology: &Topology, own: NodeId) -> Option<PlacementChange> {
     topology.placed_groups().find_map(|(group, placed)| {
         let revision = placed.revision;
         let votes = |r: &PlacedReplica| r.state == ReplicaState::Voter;
@@ -100,7 +101,7 @@ pub(crate) fn claim_placed_group(topology: &Topology, own: u64) -> Option<Placem
             });
         }
         tracing::warn!(
-            group,
+            group = group.0,
             queues = topology.queues_in(group),
             "force_standalone_boot found no replica of a group on this node; the group's queues \
              stay declared, and their messages are lost"
@@ -153,7 +154,7 @@ impl Membership {
     }
 
     /// Records that peer `from` is being forced standalone. Returns whether this node is too.
-    pub(crate) fn answer_forced_standalone(&self, from: u64) -> bool {
+    pub(crate) fn answer_forced_standalone(&self, from: NodeId) -> bool {
         let mut forced = self.forced_standalone.lock();
         forced.insert(from);
         forced.contains(&self.groups.id())
@@ -206,7 +207,7 @@ impl Membership {
     /// Whether this node has the log of the metadata group and of every durable group. Missing
     /// transient groups are recreated.
     fn has_all_durable_logs(&self) -> bool {
-        let durable = |group: &u32| is_durable(*group);
+        let durable = |group: &GroupId| is_durable(*group);
         let wanted = 1 + self
             .groups
             .base_groups()
@@ -257,7 +258,7 @@ impl Membership {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             let queues = hosted.group.stored_queues().into_iter();
-            stored.extend(queues.map(|(id, next_seq)| (group, QueueId(id), next_seq)));
+            stored.extend(queues.map(|(id, next_seq)| (group, id, next_seq)));
         }
         let changes = self.base.topology().recoveries(&stored);
         for change in changes {

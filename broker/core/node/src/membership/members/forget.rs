@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leveret_bytes::{GroupId, NodeId};
 use leveret_cluster::bootstrap::driver::is_forgotten;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
@@ -26,7 +27,7 @@ impl Membership {
         &self,
         name: &str,
         timeout: Duration,
-        may_give_up: &dyn Fn(u64) -> Result<(), MembershipError>,
+        may_give_up: &dyn Fn(NodeId) -> Result<(), MembershipError>,
         losses: &mut Vec<String>,
     ) -> Result<(), MembershipError> {
         let (id, is_given_up) = self.prepare_forget(name)?;
@@ -61,7 +62,7 @@ impl Membership {
 
     /// Checks that a node can be removed. Returns its id, and whether its replicas are given up
     /// instead of moved.
-    pub(crate) fn prepare_forget(&self, name: &str) -> Result<(u64, bool), MembershipError> {
+    pub(crate) fn prepare_forget(&self, name: &str) -> Result<(NodeId, bool), MembershipError> {
         let known = self.rpc.node_named(name);
         let known = known.ok_or_else(|| MembershipError::NotAMember(name.to_string()))?;
         if known.id == self.groups.id() {
@@ -74,7 +75,7 @@ impl Membership {
 
     /// Whether node `id` is unreachable. The status lists a node as down as soon as its connection
     /// breaks, so this waits up to 2 s for the failure detector, and returns `false` after that.
-    fn is_unreachable(&self, id: u64) -> bool {
+    fn is_unreachable(&self, id: NodeId) -> bool {
         let until = leveret_host::now() + Duration::from_secs(2);
         while self.detector.reachable_nodes().contains(&id) {
             if self.detector.up_nodes().contains(&id) || leveret_host::now() >= until {
@@ -89,7 +90,7 @@ impl Membership {
     ///
     /// # Errors
     /// Returns an error that names the missing nodes.
-    pub(crate) fn check_removable(&self, id: u64, name: &str) -> Result<(), MembershipError> {
+    pub(crate) fn check_removable(&self, id: NodeId, name: &str) -> Result<(), MembershipError> {
         if let Some(reason) = self.detector.missing_majority() {
             return Err(MembershipError::NoMajority(reason));
         }
@@ -100,8 +101,8 @@ impl Membership {
 
     fn check_majority_without(
         &self,
-        group: u32,
-        id: u64,
+        group: GroupId,
+        id: NodeId,
         name: &str,
     ) -> Result<(), MembershipError> {
         let (up, mut stay) = (self.detector.up_nodes(), self.holders.voters_of(group));

@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_cluster::peers::Peers;
 use parking_lot::Mutex;
 
@@ -69,9 +69,9 @@ pub struct Membership {
     /// This node is leaving at its own request, so it does not stop as soon as it is forgotten.
     is_leaving: AtomicBool,
     /// The nodes in the address book, once this process has written it.
-    saved_peers: Mutex<Option<BTreeSet<u64>>>,
+    saved_peers: Mutex<Option<BTreeSet<NodeId>>>,
     /// The nodes, possibly including this one, that are known to have been forced standalone.
-    forced_standalone: Mutex<BTreeSet<u64>>,
+    forced_standalone: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Membership {

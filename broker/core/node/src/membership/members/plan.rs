@@ -1,9 +1,9 @@
 //! Pure functions that derive the membership plan from the metadata: which change is in progress,
 //! which members each group should have, and when the change is complete.
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::types::{Membership as Members, node_of};
-use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 
 use crate::membership::placement::metadata_target;
@@ -23,7 +23,7 @@ pub(super) fn next_learner(topology: &Topology, present: &Members) -> Option<Mem
 pub(super) fn returned_leaver(
     topology: &Topology,
     present: &Members,
-    needs_metadata: impl Fn(u64) -> bool,
+    needs_metadata: impl Fn(NodeId) -> bool,
 ) -> Option<MemberId> {
     let leaving = topology.nodes().filter(|n| n.state == NodeState::Leaving);
     let mut members = leaving.map(|n| member(topology, METADATA_GROUP, n));
@@ -35,7 +35,7 @@ pub(super) fn returned_leaver(
 /// and would stall if it left earlier.
 pub(super) fn keeps_metadata(
     topology: &Topology,
-    node: u64,
+    node: NodeId,
     mut queues: impl Iterator<Item = Members>,
 ) -> bool {
     let leaves = |info: &NodeInfo| info.state == NodeState::Leaving;
@@ -47,7 +47,7 @@ pub(super) fn keeps_metadata(
 }
 
 /// Whether a node has a replica of any placed group.
-fn holds_placed(topology: &Topology, node: u64) -> bool {
+fn holds_placed(topology: &Topology, node: NodeId) -> bool {
     let mut groups = topology.placed_groups();
     groups.any(|(_, placed)| placed.replica(node).is_some())
 }
@@ -113,16 +113,16 @@ mod tests {
         topology
     }
 
-    fn admit(node: u64) -> Command {
+    fn admit(node: NodeId) -> Command {
         Command::AdmitNode(AdmitNode {
             node,
             name: format!("n{node}@h").as_str().into(),
             address: format!("n{node}@h:1").as_str().into(),
-            disk: node,
+            disk: node.0,
         })
     }
 
-    fn of(topology: &Topology, present: &[u64]) -> (Vec<u64>, Vec<u64>) {
+    fn of(topology: &Topology, present: &[NodeId]) -> (Vec<NodeId>, Vec<NodeId>) {
         let members = present.iter().map(|n| member_id(*n, 0));
         let wanted = target_members(topology, MIRRORED_TRANSIENT, members);
         let nodes = |members: BTreeSet<MemberId>| members.into_iter().map(node_of).collect();
@@ -132,77 +132,116 @@ mod tests {
     #[test]
     fn changes_run_one_at_a_time_with_joins_first() {
         let change = |node| ChangeNode { node };
-        let mut commands = vec![up(1, 0), up(2, 0), up(3, 0), admit(4), admit(5)];
-        commands.push(Command::ForgetNode(change(2)));
-        commands.push(Command::ForgetNode(change(3)));
-        let all = [1, 2, 3, 4, 5];
-        assert_eq!(of(&topology(&commands), &all), (vec![1, 4], vec![]));
-        commands.push(Command::NodeJoined(change(4)));
-        assert_eq!(of(&topology(&commands), &all), (vec![1, 4, 5], vec![]));
-        commands.push(Command::NodeJoined(change(5)));
-        assert_eq!(of(&topology(&commands), &all), (vec![1, 4, 5], vec![2]));
-        commands.push(Command::NodeRemoved(change(2)));
+        let mut commands = vec![
+            up(NodeId(1), 0),
+            up(NodeId(2), 0),
+            up(NodeId(3), 0),
+            admit(NodeId(4)),
+            admit(NodeId(5)),
+        ];
+        commands.push(Command::ForgetNode(change(NodeId(2))));
+        commands.push(Command::ForgetNode(change(NodeId(3))));
+        let all = [1, 2, 3, 4, 5].map(NodeId);
+        assert_eq!(
+            of(&topology(&commands), &all),
+            (vec![NodeId(1), NodeId(4)], vec![])
+        );
+        commands.push(Command::NodeJoined(change(NodeId(4))));
+        assert_eq!(
+            of(&topology(&commands), &all),
+            (vec![NodeId(1), NodeId(4), NodeId(5)], vec![])
+        );
+        commands.push(Command::NodeJoined(change(NodeId(5))));
+        assert_eq!(
+            of(&topology(&commands), &all),
+            (vec![NodeId(1), NodeId(4), NodeId(5)], vec![NodeId(2)])
+        );
+        commands.push(Command::NodeRemoved(change(NodeId(2))));
         // A group that still has a removed node drops it.
-        assert_eq!(of(&topology(&commands), &all), (vec![1, 4, 5], vec![2, 3]));
+        assert_eq!(
+            of(&topology(&commands), &all),
+            (
+                vec![NodeId(1), NodeId(4), NodeId(5)],
+                vec![NodeId(2), NodeId(3)]
+            )
+        );
     }
 
     #[test]
     fn node_queued_to_join_becomes_metadata_learner() {
-        let topology = topology(&[up(1, 0), up(2, 0), up(3, 0), admit(4), admit(5)]);
-        let next = |learners: &[u64]| {
-            let voters = [1, 2, 3].map(|node| member_id(node, 0)).into();
+        let topology = topology(&[
+            up(NodeId(1), 0),
+            up(NodeId(2), 0),
+            up(NodeId(3), 0),
+            admit(NodeId(4)),
+            admit(NodeId(5)),
+        ]);
+        let next = |learners: &[NodeId]| {
+            let voters = [1, 2, 3].map(|node| member_id(NodeId(node), 0)).into();
             let learners = learners.iter().map(|node| member_id(*node, 0));
             let present = Members::new_with_defaults(vec![voters], learners);
             next_learner(&topology, &present).map(node_of)
         };
-        let seen = [next(&[]), next(&[4]), next(&[4, 5])];
-        assert_eq!(seen, [Some(4), Some(5), None]);
+        let seen = [next(&[]), next(&[NodeId(4)]), next(&[4, 5].map(NodeId))];
+        assert_eq!(seen, [Some(NodeId(4)), Some(NodeId(5)), None]);
     }
 
     /// Simulation seed 40922. A new leader completed the demotion of node 1 as a removal.
     #[test]
     fn member_missing_from_metadata_group_becomes_learner_again() {
-        let mut commands = Vec::from_iter((1..=6).map(|node| up(node, 0)));
-        let voters = (2..=6).map(|node| member_id(node, 0)).collect();
+        let mut commands = Vec::from_iter((1..=6).map(|node| up(NodeId(node), 0)));
+        let voters = (2..=6).map(|node| member_id(NodeId(node), 0)).collect();
         let present = Members::new_with_defaults(vec![voters], []);
         let next = |commands: &[Command]| next_learner(&topology(commands), &present);
-        assert_eq!(next(&commands), Some(member_id(1, 0)));
-        commands.push(Command::ForgetNode(ChangeNode { node: 1 }));
+        assert_eq!(next(&commands), Some(member_id(NodeId(1), 0)));
+        commands.push(Command::ForgetNode(ChangeNode { node: NodeId(1) }));
         assert_eq!(next(&commands), None);
     }
 
     #[test]
     fn leaving_node_leaves_metadata_group_last() {
-        let forget = Command::ForgetNode(ChangeNode { node: 3 });
-        let topology = topology(&[up(1, 0), up(2, 0), up(3, 0), forget]);
-        let of = |nodes: &[u64]| {
+        let forget = Command::ForgetNode(ChangeNode { node: NodeId(3) });
+        let topology = topology(&[up(NodeId(1), 0), up(NodeId(2), 0), up(NodeId(3), 0), forget]);
+        let of = |nodes: &[NodeId]| {
             let voters = nodes.iter().map(|node| member_id(*node, 0)).collect();
             Members::new_with_defaults(vec![voters], [])
         };
         let keeps =
             |node, queues: Vec<Members>| keeps_metadata(&topology, node, queues.into_iter());
-        assert!(keeps(3, vec![of(&[1, 2]), of(&[1, 2, 3])]));
-        assert!(!keeps(3, vec![of(&[1, 2]), of(&[1, 2])]));
+        assert!(keeps(
+            NodeId(3),
+            vec![of(&[1, 2].map(NodeId)), of(&[1, 2, 3].map(NodeId))]
+        ));
+        assert!(!keeps(
+            NodeId(3),
+            vec![of(&[1, 2].map(NodeId)), of(&[1, 2].map(NodeId))]
+        ));
         // This node has no log of that group yet, so its membership is unknown.
-        assert!(keeps(3, vec![of(&[1, 2]), Members::default()]));
+        assert!(keeps(
+            NodeId(3),
+            vec![of(&[1, 2].map(NodeId)), Members::default()]
+        ));
         // Node 4 is already removed.
-        assert!(!keeps(4, vec![of(&[1, 2, 4])]));
+        assert!(!keeps(NodeId(4), vec![of(&[1, 2, 4].map(NodeId))]));
     }
 
     #[test]
     fn node_with_lost_log_rejoins_transient_groups_under_new_member_id() {
-        let mut commands = vec![up(1, 0), up(2, 0), up(3, 1)];
-        let present = [1, 2, 3].map(|node| member_id(node, 0));
+        let mut commands = vec![up(NodeId(1), 0), up(NodeId(2), 0), up(NodeId(3), 1)];
+        let present = [1, 2, 3].map(|node| member_id(NodeId(node), 0));
         let of = |commands: &[Command], group: GroupId, present: &[MemberId]| {
             let wanted = target_members(&topology(commands), group, present.iter().copied());
             let list = |members: BTreeSet<MemberId>| members.into_iter().collect::<Vec<_>>();
             (list(wanted.voters), list(wanted.gone))
         };
         let [one, two, three] = present;
-        let again = member_id(3, 1);
+        let again = member_id(NodeId(3), 1);
         let both = (vec![one, two, again], vec![three]);
         assert_eq!(of(&commands, MIRRORED_TRANSIENT, &present), both);
-        for group in [0, leveret_cluster::MIRRORED_DURABLE] {
+        for group in [
+            leveret_cluster::METADATA_GROUP,
+            leveret_cluster::MIRRORED_DURABLE,
+        ] {
             let all = (present.to_vec(), vec![]);
             assert_eq!(of(&commands, group, &present), all);
         }
@@ -212,46 +251,61 @@ mod tests {
             generation: 1,
             members: vec![MemberId(1)],
         }));
-        let next = [(1, 0), (2, 0), (3, 1)].map(|(node, epoch)| member_of(1, node, epoch));
+        let next = [(1, 0), (2, 0), (3, 1)].map(|(node, epoch)| member_of(1, NodeId(node), epoch));
         let wanted = of(&commands, MIRRORED_TRANSIENT, &next);
         assert_eq!(wanted, (next.to_vec(), vec![]));
-        assert_eq!(of(&commands, MIRRORED_TRANSIENT + 1, &present), both);
+        assert_eq!(of(&commands, MIRRORED_TRANSIENT.plus(1), &present), both);
     }
 
     /// Simulation seed 958. A leaving node that leads the metadata group would wait forever to see
     /// a join complete in a group that it has left.
     #[test]
     fn leaving_node_must_not_lead_while_another_joins() {
-        let mut commands = vec![up(1, 0), up(2, 0), up(3, 0)];
-        commands.push(Command::ForgetNode(ChangeNode { node: 2 }));
-        commands.push(admit(4));
+        let mut commands = vec![up(NodeId(1), 0), up(NodeId(2), 0), up(NodeId(3), 0)];
+        commands.push(Command::ForgetNode(ChangeNode { node: NodeId(2) }));
+        commands.push(admit(NodeId(4)));
         let topology = topology(&commands);
-        assert_eq!(current_change(&topology).map(|node| node.id), Some(4));
-        let leads = |node: &u64| !must_not_lead(&topology, *node);
-        let leads: Vec<u64> = (1..=4).filter(leads).collect();
-        assert_eq!(leads, [1, 3, 4]);
+        assert_eq!(
+            current_change(&topology).map(|node| node.id),
+            Some(NodeId(4))
+        );
+        let leads = |node: &NodeId| !must_not_lead(&topology, *node);
+        let leads: Vec<NodeId> = (1..=4).map(NodeId).filter(leads).collect();
+        assert_eq!(leads, [1, 3, 4].map(NodeId));
     }
 
     /// Simulation seed 665. A queued node that leads the metadata group would wait forever for the
     /// progress of a group that it is not in.
     #[test]
     fn node_queued_to_join_must_not_lead() {
-        let mut commands = vec![up(1, 0), up(2, 0), up(3, 0), admit(4), admit(5)];
-        assert!(!must_not_lead(&topology(&commands), 4) && must_not_lead(&topology(&commands), 5));
-        commands.push(Command::NodeJoined(ChangeNode { node: 4 }));
-        assert!(!must_not_lead(&topology(&commands), 5));
+        let mut commands = vec![
+            up(NodeId(1), 0),
+            up(NodeId(2), 0),
+            up(NodeId(3), 0),
+            admit(NodeId(4)),
+            admit(NodeId(5)),
+        ];
+        assert!(
+            !must_not_lead(&topology(&commands), NodeId(4))
+                && must_not_lead(&topology(&commands), NodeId(5))
+        );
+        commands.push(Command::NodeJoined(ChangeNode { node: NodeId(4) }));
+        assert!(!must_not_lead(&topology(&commands), NodeId(5)));
     }
 
     #[test]
     fn initial_member_that_never_started_votes_until_forgotten() {
-        let Command::NodeUp(mut first) = up(1, 0) else {
+        let Command::NodeUp(mut first) = up(NodeId(1), 0) else {
             unreachable!("it says that it is up");
         };
-        first.founders = (1..=3).map(|id| (id, "n@h".into())).collect();
-        let mut commands = vec![Command::NodeUp(first), up(2, 0)];
-        let all = [1, 2, 3];
+        first.founders = (1..=3).map(|id| (NodeId(id), "n@h".into())).collect();
+        let mut commands = vec![Command::NodeUp(first), up(NodeId(2), 0)];
+        let all = [1, 2, 3].map(NodeId);
         assert_eq!(of(&topology(&commands), &all), (all.to_vec(), vec![]));
-        commands.push(Command::ForgetNode(ChangeNode { node: 3 }));
-        assert_eq!(of(&topology(&commands), &all), (vec![1, 2], vec![3]));
+        commands.push(Command::ForgetNode(ChangeNode { node: NodeId(3) }));
+        assert_eq!(
+            of(&topology(&commands), &all),
+            (vec![NodeId(1), NodeId(2)], vec![NodeId(3)])
+        );
     }
 }

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_replication::Bundle;
 use leveret_topology::{
-    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, QueueId, QueueInfo, RestoreHold,
+    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, QueueInfo, RestoreHold,
     SHARING_QUEUES_MAX, Topology,
 };
 
@@ -99,7 +99,7 @@ impl Attempt<'_> {
         };
         // Measuring reads messages, so it waits until an empty queue would have a target.
         let mut decision = decide(Vec::from_iter(
-            queues.iter().map(|id| Bundle::unread(id.0, 0, 0)),
+            queues.iter().map(|id| Bundle::unread(*id, 0, 0)),
         ));
         let mut measured = Vec::new();
         if decision.start.is_some() {
@@ -180,7 +180,7 @@ impl Attempt<'_> {
         for part in changed.chunks(MOVE_QUEUES_MAX) {
             let (queues, obstacle) = (Vec::from_iter(part.iter().map(|(id, _)| *id)), &part[0].1);
             tracing::info!(
-                source = self.source,
+                source = self.source.0,
                 queues = queues.len(),
                 reason = %obstacle,
                 "queues wait for a target; they keep serving, and move once nodes can take them"

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_host::Age;
 use leveret_replication::{Bundle, Outgoing, Step};
 use leveret_topology::{Command, MoveChange, MoveObstacle, OpenMove};
@@ -87,8 +88,8 @@ impl QueueMover {
             Ok(fenced) => {
                 let fenced_ms = fenced.as_millis() as u64;
                 tracing::info!(
-                    source,
-                    target,
+                    source = source.0,
+                    target = target.0,
                     queues,
                     bytes,
                     fenced_ms,
@@ -97,7 +98,7 @@ impl QueueMover {
                 Some(Ending::Moved)
             }
             Err(obstacle) => {
-                tracing::info!(source, target, queues, reason = %obstacle, "a move of queues did not finish; it is retried while they need it");
+                tracing::info!(source = source.0, target = target.0, queues, reason = %obstacle, "a move of queues did not finish; it is retried while they need it");
                 self.commit(MoveChange::Abort(open.id, obstacle));
                 Some(Ending::Failed)
             }
@@ -136,7 +137,7 @@ impl QueueMover {
 
 /// The bundles of `measured` with only the queues of a move, and one for each further queue.
 fn bundles_of(open: &OpenMove, measured: &[Bundle]) -> Vec<Bundle> {
-    let mut left = BTreeSet::from_iter(open.queues.iter().map(|id| id.0));
+    let mut left = BTreeSet::from_iter(open.queues.iter().copied());
     let mut bundles = measured.to_vec();
     for bundle in &mut bundles {
         bundle.queues.retain(|(id, _)| left.remove(id));
@@ -187,7 +188,7 @@ impl<'a> Driver<'a> {
             .hosted(open.source)
             .ok_or(MoveObstacle::Interrupted)?
             .group;
-        let queues = Vec::from_iter(open.queues.iter().map(|id| id.0));
+        let queues = Vec::from_iter(open.queues.iter().copied());
         // The log does not name a queue before its first use.
         let announced = group.change(mover.base.now_ms(), |machine, effects| {
             queues.iter().for_each(|id| machine.announce(*id, effects));
@@ -278,7 +279,7 @@ impl<'a> Driver<'a> {
         let open = self.open;
         mover.poll(open, STAY_TIMEOUT, || {
             let holders = mover.base.topology().holders_of(open.target);
-            let stays = |node: &&u64| mover.ask(**node, &Stay(open.id), STAY_TIMEOUT).is_some();
+            let stays = |node: &&NodeId| mover.ask(**node, &Stay(open.id), STAY_TIMEOUT).is_some();
             holders
                 .iter()
                 .filter(stays)

@@ -23,8 +23,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_host::Age;
 use leveret_replication::leader::DeadLetterPause;
 use leveret_topology::{Command, MoveChange, MoveObstacle, OpenMove};
@@ -203,7 +204,7 @@ impl QueueMover {
             let mut idle = self
                 .groups
                 .all_groups()
-                .filter(|hosted| hosted.group.leader_term() == 0);
+                .filter(|hosted| hosted.group.leader_term() == LastingTerm(0));
             idle.any(|hosted| {
                 self.leads(hosted.group.id())
                     && hosted.group.required_metadata() > self.base.topology.latest_command()
@@ -235,7 +236,7 @@ impl QueueMover {
     /// Starts an attempt for a group that has queues to move, if this node serves it.
     fn start_attempt(self: &Arc<Self>, source: GroupId) {
         let hosted = self.groups.hosted(source);
-        if hosted.is_none_or(|hosted| hosted.group.leader_term() == 0)
+        if hosted.is_none_or(|hosted| hosted.group.leader_term() == LastingTerm(0))
             || self.base.topology().moves().of_group(source).is_some()
             || self.groups.is_shutting_down()
         {

@@ -6,11 +6,11 @@
 #[cfg(test)]
 mod tests;
 
-use leveret_cluster::{GroupId, is_durable};
+use leveret_bytes::{GroupId, NodeId, QueueId};
+use leveret_cluster::is_durable;
 use leveret_replication::Bundle;
 use leveret_topology::{
-    MOVE_QUEUES_MAX, MoveDestination, MoveObstacle, MovePlan, MoveTarget, QueueId, QueueInfo,
-    Topology,
+    MOVE_QUEUES_MAX, MoveDestination, MoveObstacle, MovePlan, MoveTarget, QueueInfo, Topology,
 };
 use litemap::LiteMap;
 
@@ -22,19 +22,19 @@ const SAVED_SHARE_MIN: u64 = 8;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Space {
     /// The answers of the reachable nodes. A node with an alarm has 0, and any other at least 1.
-    pub free: LiteMap<u64, u64>,
+    pub free: LiteMap<NodeId, u64>,
     /// The part of that space which running copies may still take.
-    pub reserved: LiteMap<u64, u64>,
+    pub reserved: LiteMap<NodeId, u64>,
 }
 
 impl Space {
-    pub(crate) fn reserve(&mut self, node: u64, bytes: u64) {
+    pub(crate) fn reserve(&mut self, node: NodeId, bytes: u64) {
         let reserved = self.reserved.entry(node).or_default();
         *reserved = reserved.saturating_add(bytes);
     }
 
     /// The bytes that a further move may use. `None` if the node has not answered.
-    pub(crate) fn available(&self, node: u64) -> Option<u64> {
+    pub(crate) fn available(&self, node: NodeId) -> Option<u64> {
         let free = *self.free.get(&node)?;
         let reserved = self.reserved.get(&node).copied().unwrap_or(0);
         Some(free.saturating_sub(reserved).max(free.min(1)))
@@ -63,7 +63,7 @@ pub(crate) struct Decision {
 /// The ids of the queues in some bundles.
 pub(crate) fn queues_of(bundles: &[Bundle]) -> Vec<QueueId> {
     let all = bundles.iter().flat_map(|bundle| &bundle.queues);
-    all.map(|(id, _)| QueueId(*id)).collect()
+    all.map(|(id, _)| *id).collect()
 }
 
 /// Splits the bundles whose queues share too little to wait for each other.
@@ -182,7 +182,7 @@ impl Planner<'_> {
                 (
                     self.busy.contains(id),
                     topology.queue_count(*id),
-                    id ^ source,
+                    id.0 ^ source.0,
                 )
             })
         };
@@ -222,7 +222,7 @@ impl Planner<'_> {
         Ok(existing.map(MoveTarget::Group))
     }
 
-    fn fitness(&self, node: u64, bytes: u64) -> Fitness {
+    fn fitness(&self, node: NodeId, bytes: u64) -> Fitness {
         let serves = self
             .topology
             .node(node)
@@ -240,7 +240,7 @@ impl Planner<'_> {
     /// One of the nodes is full, or the ready ones are no majority.
     fn count_away(
         &self,
-        nodes: impl Iterator<Item = u64>,
+        nodes: impl Iterator<Item = NodeId>,
         bytes: u64,
     ) -> Result<usize, MoveObstacle> {
         let (mut ready, mut away) = (0, 0);

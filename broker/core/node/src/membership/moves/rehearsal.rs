@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use leveret_replication::Bundle;
 use leveret_topology::{
-    MoveChange, MoveDestination, MoveObstacle, MoveTarget, Outlook, QueueId, QueueInfo,
-    SHARING_QUEUES_MAX, Topology,
+    MoveChange, MoveDestination, MoveObstacle, MoveTarget, Outlook, QueueInfo, SHARING_QUEUES_MAX,
+    Topology,
 };
 use litemap::LiteMap;
 
@@ -54,7 +54,7 @@ pub(crate) struct Rehearsal {
     base_groups: Vec<GroupId>,
     space: Space,
     /// The bytes that the moves so far have yet to free on each node.
-    released: LiteMap<u64, u64>,
+    released: LiteMap<NodeId, u64>,
 }
 
 impl Rehearsal {
@@ -198,7 +198,7 @@ impl QueueMover {
         if rehearsal.unmeasured.is_empty() {
             return;
         }
-        rehearsal.run(self, self.space(), &|id| Bundle::unread(id.0, 0, 0));
+        rehearsal.run(self, self.space(), &|id| Bundle::unread(*id, 0, 0));
         for planned in rehearsal.moves {
             let is_blocked = matches!(planned.delay, Some(Delay::Obstacle(_)));
             let target = planned.target.filter(|_| !is_blocked);

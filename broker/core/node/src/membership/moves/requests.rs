@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use leveret_host::Age;
 use leveret_queue::MoveMark;
 use leveret_replication::leader::DeadLetterPause;
@@ -48,7 +48,7 @@ crate::queries! {
     }
 
     /// The sizes of these queues of a group.
-    pub(crate) struct Measure(pub GroupId, pub Vec<u64>);
+    pub(crate) struct Measure(pub GroupId, pub Vec<QueueId>);
     fn answer(&self, mover: &QueueMover) -> Option<Vec<Bundle>> {
         let group = &mover.groups.hosted(self.0)?.group;
         (self.1.len() <= SHARING_QUEUES_MAX).then(|| group.measure(&self.1))
@@ -100,7 +100,7 @@ impl Query for CommitStep {
     fn decode(bytes: Bytes) -> Option<Self> {
         let (group, step) = bytes.split_first_chunk()?;
         let step = Step::decode(&bytes.slice_ref(step))?;
-        Some(Self(GroupId::from_le_bytes(*group), step))
+        Some(Self(GroupId(u32::from_le_bytes(*group)), step))
     }
 }
 
@@ -118,7 +118,7 @@ impl QueueMover {
     /// Asks a node, which may be this one. Blocks.
     pub(super) fn ask<Q: Query<Part = Self>>(
         &self,
-        node: u64,
+        node: NodeId,
         query: &Q,
         timeout: Duration,
     ) -> Option<Q::Answer> {

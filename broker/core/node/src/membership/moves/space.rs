@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use leveret_host::Age;
 use leveret_replication::Bundle;
-use leveret_topology::{QueueId, ReplicaState, SHARING_QUEUES_MAX};
+use leveret_topology::{ReplicaState, SHARING_QUEUES_MAX};
 
 use super::QueueMover;
 use super::planner::Space;
@@ -76,7 +76,7 @@ impl QueueMover {
         let leader = self.groups.session(group)?.leader()?.node;
         let mut bundles = Vec::new();
         for part in queues.chunks(SHARING_QUEUES_MAX) {
-            let ids = Vec::from_iter(part.iter().map(|id| id.0));
+            let ids = part.to_vec();
             bundles.extend(self.ask(leader, &Measure(group, ids), MEASURE_TIMEOUT)?);
         }
         Some(bundles)
@@ -111,7 +111,7 @@ impl QueueMover {
     }
 
     /// Whether a node has the space for a replica of a group. An unknown answer counts as yes.
-    pub(crate) fn has_room_for_replica(&self, group: GroupId, node: u64) -> bool {
+    pub(crate) fn has_room_for_replica(&self, group: GroupId, node: NodeId) -> bool {
         // A queue may have arrived since the last measurement.
         self.group_sizes.lock().remove(&group);
         let bytes = self.group_bytes(group);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_host::Age;
 use leveret_topology::{
     NodeInfo, NodeState, Pattern, PlacedGroup, PlacementChange, QueueInfo, Topology,
@@ -69,7 +69,7 @@ fn describe(topology: &Topology, groups: &BTreeSet<GroupId>) -> String {
 }
 
 /// The placed groups of which a node has a replica.
-fn groups_on(topology: &Topology, node: u64) -> BTreeSet<GroupId> {
+fn groups_on(topology: &Topology, node: NodeId) -> BTreeSet<GroupId> {
     let groups = topology.placed_groups();
     let held = groups.filter(|(_, placed)| placed.replica(node).is_some());
     held.map(|(group, _)| group).collect()
@@ -111,16 +111,16 @@ impl ReplicaCommands {
     }
 
     /// The node id of a member of the cluster; 0 for a standalone node's own name.
-    fn node_id(&self, name: &str) -> Option<u64> {
+    fn node_id(&self, name: &str) -> Option<NodeId> {
         match (self.placement)() {
             Some(placement) => placement.rpc.node_named(name).map(|info| info.id),
-            None => (self.base.name() == name).then_some(0),
+            None => (self.base.name() == name).then_some(NodeId(0)),
         }
     }
 
     /// Like [`Self::member_id`], for a node that may be given replicas.
-    fn receiver_id(&self, name: &str) -> Result<u64, ReplicaError> {
-        let stays = |id: &u64| {
+    fn receiver_id(&self, name: &str) -> Result<NodeId, ReplicaError> {
+        let stays = |id: &NodeId| {
             let state = self.base.topology().node(*id).map(|node| node.state);
             state != Some(NodeState::Leaving)
         };
@@ -294,7 +294,7 @@ impl ReplicaCommands {
             return Err(on_every_node(name));
         };
         let is_member =
-            |id: &u64| placed.replica(*id).is_some() || placed.rules.pinned.contains(id);
+            |id: &NodeId| placed.replica(*id).is_some() || placed.rules.pinned.contains(id);
         let Some(node) = id.filter(is_member) else {
             return Ok(format!(
                 "Nothing to do: node {name} has no replica of the queue"
@@ -339,7 +339,7 @@ impl ReplicaCommands {
 
 /// Why the forgotten node `id` cannot leave its placed groups without a further step by the
 /// operator; `None` if it can. `rescues`: the caller continues groups without the forgotten nodes.
-pub(crate) fn removal_obstacle(topology: &Topology, id: u64, rescues: bool) -> Option<String> {
+pub(crate) fn removal_obstacle(topology: &Topology, id: NodeId, rescues: bool) -> Option<String> {
     let is_awaited = |node: &NodeInfo| !(rescues && node.state == NodeState::Leaving);
     without_majority(topology, &groups_on(topology, id), is_awaited)
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_config::PlacementSettings;
 use leveret_topology::{PlacementChange, Topology};
 use litemap::LiteMap;
@@ -23,11 +23,11 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Mover {
     settings: PlacementSettings,
     /// Since when this process has seen each node marked down.
-    down_since: LiteMap<u64, Instant>,
+    down_since: LiteMap<NodeId, Instant>,
     /// When an alarm last ended a copy to each node.
-    overflowed_at: LiteMap<u64, Instant>,
+    overflowed_at: LiteMap<NodeId, Instant>,
     /// When each group was found not to fit on a node.
-    too_large: LiteMap<(GroupId, u64), Instant>,
+    too_large: LiteMap<(GroupId, NodeId), Instant>,
     /// The addition whose space is being checked, and whether it fits.
     space_check: Option<(Move, Arc<OnceLock<bool>>)>,
     /// The metadata index and the conditions of `planned`. An idle cluster is not planned again.
@@ -37,7 +37,7 @@ pub(super) struct Mover {
     optional_since: Option<Instant>,
     /// The last proposals that were logged. Retries are not.
     logged: Option<Move>,
-    logged_absent: Option<u64>,
+    logged_absent: Option<NodeId>,
 }
 
 impl Mover {
@@ -57,12 +57,12 @@ impl Mover {
     }
 
     /// Updates the timers. Returns a node that is due to be marked absent.
-    fn overdue_node(&mut self, topology: &Topology, now: Instant) -> Option<u64> {
+    fn overdue_node(&mut self, topology: &Topology, now: Instant) -> Option<NodeId> {
         let limit = Duration::from_millis(self.settings.replace_after_ms?);
         let down = topology.nodes().filter(|node| !node.up);
-        let since = |id: u64| (id, self.down_since.get(&id).copied().unwrap_or(now));
+        let since = |id: NodeId| (id, self.down_since.get(&id).copied().unwrap_or(now));
         self.down_since = down.map(|node| since(node.id)).collect();
-        let is_overdue = |(node, since): &(&u64, &Instant)| {
+        let is_overdue = |(node, since): &(&NodeId, &Instant)| {
             now.duration_since(**since) >= limit && !topology.node_placement(**node).absent
         };
         self.down_since.iter().find(is_overdue).map(|(id, _)| *id)
@@ -102,7 +102,11 @@ impl Mover {
 }
 
 /// The change that records a node's settings, unless the table has them.
-fn description(topology: &Topology, node: u64, own: &PlacementSettings) -> Option<PlacementChange> {
+fn description(
+    topology: &Topology,
+    node: NodeId,
+    own: &PlacementSettings,
+) -> Option<PlacementChange> {
     let known = topology.node_placement(node);
     let differs = *known.zone != *own.zone || known.default_replicas != own.default_replicas;
     (differs && topology.has_placement()).then(|| PlacementChange::Describe {
@@ -154,7 +158,11 @@ impl Placement {
             }
             Some((checked, _)) if checked == due => {
                 leveret_host::reached("a replica waits for disk space");
-                tracing::debug!(group, node, "a replica does not fit on its node");
+                tracing::debug!(
+                    group = group.0,
+                    node = node.0,
+                    "a replica does not fit on its node"
+                );
                 mover.too_large.insert((group, node), leveret_host::now());
                 (mover.space_check, mover.inputs) = (None, None);
                 return false;
@@ -219,7 +227,7 @@ impl Placement {
         self.holders.report_placement(due.change());
         if mover.logged.as_ref() != Some(&due) {
             tracing::info!(
-                group = due.group,
+                group = due.group.0,
                 peer = %self.rpc.name_of(due.node),
                 reason = ?due.reason,
                 "moving a replica"
@@ -244,15 +252,18 @@ mod tests {
         };
         let (mut mover, mut topology) = (Mover::new(settings), Topology::new());
         let (node, boot) = (2, 1);
-        let down = Command::NodeDown(NodeDown { node, boot });
-        let absent = Command::from(PlacementChange::MarkAbsent { node });
+        let down = Command::NodeDown(NodeDown {
+            node: NodeId(node),
+            boot,
+        });
+        let absent = Command::from(PlacementChange::MarkAbsent { node: NodeId(node) });
         let idle = Command::SetClusterVersion(4);
         let start = Instant::now();
         let steps = [
-            (0, node_up(2, 0), None),
+            (0, node_up(NodeId(2), 0), None),
             (0, idle, None),
             (1, down.clone(), None),
-            (50, node_up(2, 0), None),
+            (50, node_up(NodeId(2), 0), None),
             (51, down.clone(), None),
             (110, down.clone(), None),
             (111, down, Some(2)),
@@ -261,7 +272,11 @@ mod tests {
         for (index, (seconds, command, expected)) in (1..).zip(steps) {
             command.apply(&mut topology, index).expect("applied");
             let now = start + Duration::from_secs(seconds);
-            assert_eq!(mover.overdue_node(&topology, now), expected, "{seconds} s");
+            assert_eq!(
+                mover.overdue_node(&topology, now),
+                expected.map(NodeId),
+                "{seconds} s"
+            );
         }
     }
 }

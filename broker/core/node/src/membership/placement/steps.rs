@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
+use leveret_cluster::is_durable;
 use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{admission_of, member_of, node_of, with_admission};
-use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{
     Command, FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState,
     Topology,
@@ -59,7 +59,7 @@ fn placed_member(topology: &Topology, group: GroupId, of: &InitialMember) -> Mem
 pub(crate) fn replica_step(
     topology: &Topology,
     group: GroupId,
-    node: u64,
+    node: NodeId,
     epoch: u16,
     running: Option<Running>,
 ) -> Option<ReplicaStep> {
@@ -133,7 +133,7 @@ pub(crate) fn placed_target(
 ) -> Wanted {
     // A voter that is down and is to be replaced keeps the member ids that it has. If it has lost
     // its log, its new id would never catch up, and the addition of its successor would not settle.
-    let member_of = |node: u64| {
+    let member_of = |node: NodeId| {
         let info = topology.node(node)?;
         let is_given_up = !info.up
             && placed.voters().any(|voter| voter == node)
@@ -172,7 +172,7 @@ pub(crate) fn recreating_command(topology: &Topology, form: FormGroup) -> Comman
     let Some(placed) = topology.placed_group(form.group) else {
         return Command::FormGroup(form);
     };
-    let mut nodes: Vec<u64> = form.members.iter().copied().map(node_of).collect();
+    let mut nodes: Vec<NodeId> = form.members.iter().copied().map(node_of).collect();
     if nodes.is_empty() {
         // All holders are leaving. The mover adds the other replicas. A vacated node is the last
         // resort, because the holders cannot be removed until the group works again.
@@ -214,7 +214,7 @@ mod tests {
     impl Cluster {
         fn new() -> Cluster {
             let mut cluster = Cluster(Topology::new(), 0);
-            (1..=4).for_each(|node| cluster.apply(up(node, 0)));
+            (1..=4).for_each(|node| cluster.apply(up(NodeId(node), 0)));
             cluster.apply(Command::SetClusterVersion(4));
             for command in DefaultContent::default().commands([1, 2, 3, 4]) {
                 cluster.apply(command);
@@ -232,7 +232,7 @@ mod tests {
             command.into().apply(&mut self.0, self.1).expect("applied");
         }
 
-        fn change(&mut self, node: u64, adds: bool) {
+        fn change(&mut self, node: NodeId, adds: bool) {
             let (group, revision) = (GROUP, self.0.placed_group(GROUP).expect("placed").revision);
             self.apply(if adds {
                 PlacementChange::Add {
@@ -253,7 +253,7 @@ mod tests {
             self.apply(settlement(&self.0, GROUP).expect("unsettled"));
         }
 
-        fn step(&self, node: u64, admission: Option<u16>) -> Option<ReplicaStep> {
+        fn step(&self, node: NodeId, admission: Option<u16>) -> Option<ReplicaStep> {
             let running = admission.map(|admission| Running {
                 member: id(node, admission),
                 is_new: true,
@@ -261,7 +261,7 @@ mod tests {
             replica_step(&self.0, GROUP, node, 0, running)
         }
 
-        fn report(&mut self, node: u64) {
+        fn report(&mut self, node: NodeId) {
             let Some(ReplicaStep::Report(started)) = self.step(node, Some(1)) else {
                 panic!("node {node} reports nothing");
             };
@@ -269,60 +269,69 @@ mod tests {
         }
     }
 
-    fn id(node: u64, admission: u16) -> MemberId {
+    fn id(node: NodeId, admission: u16) -> MemberId {
         with_admission(member_of(0, node, 0), admission)
     }
 
     #[test]
     fn first_member_elects_once_a_majority_has_started() {
         let mut cluster = Cluster::new();
-        let (member, initial) = (id(1, 1), [id(1, 1), id(2, 1), id(3, 1)].into());
+        let (member, initial) = (
+            id(NodeId(1), 1),
+            [id(NodeId(1), 1), id(NodeId(2), 1), id(NodeId(3), 1)].into(),
+        );
         let start = ReplicaStep::Start { member, initial };
-        assert_eq!(cluster.step(1, None), Some(start));
-        assert_eq!(cluster.step(4, None), None);
-        cluster.report(1);
-        assert_eq!(cluster.step(1, Some(1)), None);
-        cluster.report(3);
-        assert_eq!(cluster.step(1, Some(1)), Some(ReplicaStep::Elect));
-        assert_eq!(cluster.step(3, Some(1)), None);
+        assert_eq!(cluster.step(NodeId(1), None), Some(start));
+        assert_eq!(cluster.step(NodeId(4), None), None);
+        cluster.report(NodeId(1));
+        assert_eq!(cluster.step(NodeId(1), Some(1)), None);
+        cluster.report(NodeId(3));
+        assert_eq!(cluster.step(NodeId(1), Some(1)), Some(ReplicaStep::Elect));
+        assert_eq!(cluster.step(NodeId(3), Some(1)), None);
     }
 
     #[test]
     fn replica_of_a_cancelled_move_must_not_lead() {
         let mut cluster = Cluster::new();
-        cluster.change(4, true);
-        assert!(!must_not_lead_group(&cluster.0, GROUP, 4));
-        cluster.change(4, false);
-        assert!(must_not_lead_group(&cluster.0, GROUP, 4));
-        assert!(!must_not_lead_group(&cluster.0, GROUP, 3));
+        cluster.change(NodeId(4), true);
+        assert!(!must_not_lead_group(&cluster.0, GROUP, NodeId(4)));
+        cluster.change(NodeId(4), false);
+        assert!(must_not_lead_group(&cluster.0, GROUP, NodeId(4)));
+        assert!(!must_not_lead_group(&cluster.0, GROUP, NodeId(3)));
         assert!(!must_not_lead_group(
             &cluster.0,
             leveret_cluster::METADATA_GROUP,
-            4
+            NodeId(4)
         ));
     }
 
     #[test]
     fn replica_that_had_started_and_is_missing_recovers() {
         let mut cluster = Cluster::new();
-        cluster.report(2);
-        assert_eq!(cluster.step(2, None), Some(ReplicaStep::Recover(id(2, 1))));
+        cluster.report(NodeId(2));
+        assert_eq!(
+            cluster.step(NodeId(2), None),
+            Some(ReplicaStep::Recover(id(NodeId(2), 1)))
+        );
     }
 
     #[test]
     fn only_replica_that_is_missing_is_given_up() {
         let mut cluster = Cluster::new();
-        cluster.report(1);
-        for node in [2, 3] {
+        cluster.report(NodeId(1));
+        for node in [2, 3].map(NodeId) {
             cluster.change(node, false);
-            assert_eq!(cluster.step(1, None), Some(ReplicaStep::Recover(id(1, 1))));
+            assert_eq!(
+                cluster.step(NodeId(1), None),
+                Some(ReplicaStep::Recover(id(NodeId(1), 1)))
+            );
             cluster.settle();
         }
-        let Some(ReplicaStep::GiveUp(change)) = cluster.step(1, None) else {
+        let Some(ReplicaStep::GiveUp(change)) = cluster.step(NodeId(1), None) else {
             panic!("the group waits for a log that no node has");
         };
         cluster.apply(change);
-        let step = cluster.step(1, None);
+        let step = cluster.step(NodeId(1), None);
         assert!(matches!(step, Some(ReplicaStep::Start { .. })), "{step:?}");
     }
 
@@ -330,10 +339,10 @@ mod tests {
     fn group_of_leaving_nodes_is_recreated_on_a_vacated_node_if_no_other_is_left() {
         let mut cluster = Cluster::new();
         cluster.apply(PlacementChange::Vacate {
-            node: 4,
+            node: NodeId(4),
             vacated: true,
         });
-        for node in 1..=3 {
+        for node in (1..=3).map(NodeId) {
             cluster.apply(Command::ForgetNode(ChangeNode { node }));
         }
         let form = FormGroup {
@@ -343,56 +352,56 @@ mod tests {
         };
         cluster.apply(recreating_command(&cluster.0, form));
         let placed = cluster.0.placed_group(GROUP).expect("placed");
-        assert!(placed.voters().eq([4]));
+        assert!(placed.voters().eq([NodeId(4)]));
     }
 
     #[test]
     fn forced_standalone_node_keeps_a_replica_that_is_being_moved() {
         for (node, adds) in [(3, false), (4, true)] {
             let mut cluster = Cluster::new();
-            cluster.change(node, adds);
-            cluster.report(node);
-            cluster.apply(claim_placed_group(&cluster.0, node).expect("a change"));
-            let step = cluster.step(node, Some(1));
+            cluster.change(NodeId(node), adds);
+            cluster.report(NodeId(node));
+            cluster.apply(claim_placed_group(&cluster.0, NodeId(node)).expect("a change"));
+            let step = cluster.step(NodeId(node), Some(1));
             assert!(matches!(step, Some(ReplicaStep::Inherit(_))), "{step:?}");
-            assert_eq!(claim_placed_group(&cluster.0, node), None);
+            assert_eq!(claim_placed_group(&cluster.0, NodeId(node)), None);
         }
     }
 
     #[test]
     fn older_copy_does_not_inherit_a_group_that_has_other_holders_by_now() {
         let mut cluster = Cluster::new();
-        cluster.change(3, false);
-        cluster.report(3);
-        cluster.apply(claim_placed_group(&cluster.0, 3).expect("a change"));
+        cluster.change(NodeId(3), false);
+        cluster.report(NodeId(3));
+        cluster.apply(claim_placed_group(&cluster.0, NodeId(3)).expect("a change"));
         cluster.apply(PlacementChange::Started {
             group: GROUP,
-            node: 3,
+            node: NodeId(3),
             admission: 2,
         });
-        let step = cluster.step(3, Some(1));
+        let step = cluster.step(NodeId(3), Some(1));
         assert!(matches!(step, Some(ReplicaStep::Inherit(_))), "{step:?}");
-        cluster.change(4, true);
-        assert_eq!(cluster.step(3, Some(1)), Some(ReplicaStep::Stop));
+        cluster.change(NodeId(4), true);
+        assert_eq!(cluster.step(NodeId(3), Some(1)), Some(ReplicaStep::Stop));
     }
 
     #[test]
     fn holder_that_is_added_or_removed_has_lost_its_log_only_after_a_power_cut() {
-        let is_lost = |cluster: &Cluster, reporters: &[u64]| {
+        let is_lost = |cluster: &Cluster, reporters: &[NodeId]| {
             let placed = cluster.0.placed_group(GROUP).expect("placed");
             has_lost_majority(&cluster.0, placed, |node| reporters.contains(&node))
         };
         let mut cluster = Cluster::new();
-        cluster.apply(up(4, 1));
-        cluster.change(4, true);
-        assert!(!is_lost(&cluster, &[1, 4]) && is_lost(&cluster, &[1, 2]));
-        cluster.apply(up(4, 2));
-        assert!(is_lost(&cluster, &[1, 4]));
+        cluster.apply(up(NodeId(4), 1));
+        cluster.change(NodeId(4), true);
+        assert!(!is_lost(&cluster, &[1, 4].map(NodeId)) && is_lost(&cluster, &[1, 2].map(NodeId)));
+        cluster.apply(up(NodeId(4), 2));
+        assert!(is_lost(&cluster, &[1, 4].map(NodeId)));
         cluster.settle();
-        cluster.change(4, false);
-        assert!(!is_lost(&cluster, &[1, 4]) && is_lost(&cluster, &[1, 2]));
-        cluster.apply(up(4, 3));
-        assert!(is_lost(&cluster, &[1, 4]));
+        cluster.change(NodeId(4), false);
+        assert!(!is_lost(&cluster, &[1, 4].map(NodeId)) && is_lost(&cluster, &[1, 2].map(NodeId)));
+        cluster.apply(up(NodeId(4), 3));
+        assert!(is_lost(&cluster, &[1, 4].map(NodeId)));
     }
 
     #[test]
@@ -400,14 +409,17 @@ mod tests {
         let mut cluster = Cluster::new();
         let is_lost = |cluster: &Cluster, reporter: u64| {
             let placed = cluster.0.placed_group(GROUP).expect("placed");
-            has_lost_majority(&cluster.0, placed, |node| node == reporter)
+            has_lost_majority(&cluster.0, placed, |node| node == NodeId(reporter))
         };
-        for node in [1, 2] {
+        for node in [1, 2].map(NodeId) {
             cluster.apply(Command::ForgetNode(ChangeNode { node }));
         }
         assert!(!is_lost(&cluster, 3));
         for (node, boot) in [(1, 1), (2, 1)] {
-            cluster.apply(Command::NodeDown(NodeDown { node, boot }));
+            cluster.apply(Command::NodeDown(NodeDown {
+                node: NodeId(node),
+                boot,
+            }));
         }
         assert!(!is_lost(&cluster, 0) && is_lost(&cluster, 3));
     }
@@ -415,26 +427,47 @@ mod tests {
     #[test]
     fn replacement_does_not_wait_for_a_dead_voter_that_had_lost_its_log() {
         let (group, node, boot) = (PLACED_TRANSIENT.start, 3, 1);
-        let forget = Command::ForgetNode(ChangeNode { node });
-        for give_up in [forget, PlacementChange::MarkAbsent { node }.into()] {
+        let forget = Command::ForgetNode(ChangeNode { node: NodeId(node) });
+        for give_up in [
+            forget,
+            PlacementChange::MarkAbsent { node: NodeId(node) }.into(),
+        ] {
             let mut cluster = Cluster::new();
             let mut placed = cluster.0.placed_group(GROUP).expect("placed").clone();
-            let learner = member_of(0, node, 1);
-            let present = [id(1, 0), id(2, 0), id(node, 0), learner];
+            let learner = member_of(0, NodeId(node), 1);
+            let present = [
+                id(NodeId(1), 0),
+                id(NodeId(2), 0),
+                id(NodeId(node), 0),
+                learner,
+            ];
             let target = |cluster: &Cluster, placed: &PlacedGroup| {
                 placed_target(&cluster.0, (group, placed), present.into_iter())
             };
-            cluster.apply(up(node, 1));
-            cluster.apply(Command::NodeDown(NodeDown { node, boot }));
+            cluster.apply(up(NodeId(node), 1));
+            cluster.apply(Command::NodeDown(NodeDown {
+                node: NodeId(node),
+                boot,
+            }));
             assert!(target(&cluster, &placed).voters.contains(&learner));
             cluster.apply(give_up);
             let wanted = target(&cluster, &placed);
-            assert!(wanted.voters.iter().map(|id| node_of(*id)).eq([1, 2]));
+            assert!(
+                wanted
+                    .voters
+                    .iter()
+                    .map(|id| node_of(*id))
+                    .eq([1, 2].map(NodeId))
+            );
             assert!(wanted.gone.is_empty());
-            placed.replicas.get_mut(&node).expect("a replica").state = ReplicaState::Removing;
+            placed
+                .replicas
+                .get_mut(&NodeId(node))
+                .expect("a replica")
+                .state = ReplicaState::Removing;
             assert_eq!(
                 target(&cluster, &placed).gone,
-                [id(node, 0), learner].into()
+                [id(NodeId(node), 0), learner].into()
             );
         }
     }
@@ -442,23 +475,23 @@ mod tests {
     #[test]
     fn replica_is_deleted_only_after_its_removal_has_settled() {
         let mut cluster = Cluster::new();
-        cluster.report(3);
-        cluster.change(3, false);
-        let present = [id(1, 1), id(2, 1), id(3, 1)];
+        cluster.report(NodeId(3));
+        cluster.change(NodeId(3), false);
+        let present = [id(NodeId(1), 1), id(NodeId(2), 1), id(NodeId(3), 1)];
         let wanted = target_members(&cluster.0, GROUP, present.into_iter());
-        assert_eq!(wanted.gone, [id(3, 1)].into());
-        assert_eq!(cluster.step(3, Some(1)), None);
+        assert_eq!(wanted.gone, [id(NodeId(3), 1)].into());
+        assert_eq!(cluster.step(NodeId(3), Some(1)), None);
         cluster.settle();
-        assert_eq!(cluster.step(3, Some(1)), Some(ReplicaStep::Stop));
+        assert_eq!(cluster.step(NodeId(3), Some(1)), Some(ReplicaStep::Stop));
         // A later admission, which these metadata lack, is left alone.
-        assert_eq!(cluster.step(3, Some(2)), None);
-        let later = target_members(&cluster.0, GROUP, [id(3, 2)].into_iter());
+        assert_eq!(cluster.step(NodeId(3), Some(2)), None);
+        let later = target_members(&cluster.0, GROUP, [id(NodeId(3), 2)].into_iter());
         assert!(later.gone.is_empty());
 
-        cluster.change(3, true);
-        assert_eq!(cluster.step(3, Some(1)), Some(ReplicaStep::Stop));
-        let (member, initial) = (id(3, 2), BTreeSet::new());
+        cluster.change(NodeId(3), true);
+        assert_eq!(cluster.step(NodeId(3), Some(1)), Some(ReplicaStep::Stop));
+        let (member, initial) = (id(NodeId(3), 2), BTreeSet::new());
         let start = ReplicaStep::Start { member, initial };
-        assert_eq!(cluster.step(3, None), Some(start));
+        assert_eq!(cluster.step(NodeId(3), None), Some(start));
     }
 }

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
+use leveret_cluster::is_durable;
 use leveret_cluster::raft::types::node_of;
-use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
 use super::planner::{Conditions, new_members};
@@ -20,13 +20,13 @@ fn lost_holders(
     topology: &Topology,
     conditions: &Conditions,
     group: GroupId,
-) -> Option<BTreeSet<u64>> {
+) -> Option<BTreeSet<NodeId>> {
     let placed = topology.placed_group(group)?;
     let is_lost = |node: &NodeInfo| {
         node.state == NodeState::Leaving && !node.up && !conditions.reachable.contains(&node.id)
     };
     let lost = placed.holders();
-    let lost: BTreeSet<u64> = lost
+    let lost: BTreeSet<NodeId> = lost
         .filter(|id| topology.node(*id).is_some_and(is_lost))
         .collect();
     (lost.len() * 2 >= placed.voters().count()).then_some(lost)
@@ -41,13 +41,13 @@ pub(super) fn rescue(
     topology: &Topology,
     conditions: &Conditions,
     group: GroupId,
-    logs: &BTreeMap<u64, LogEnd>,
+    logs: &BTreeMap<NodeId, LogEnd>,
 ) -> Option<PlacementChange> {
     let lost = lost_holders(topology, conditions, group)?;
     let placed = topology.placed_group(group)?;
     let survivors = placed.holders().filter(|node| !lost.contains(node));
     let ends = survivors.map(|node| Some((node, logs.get(&node)?)));
-    let mut ends: Vec<(u64, &LogEnd)> = ends.collect::<Option<_>>()?;
+    let mut ends: Vec<(NodeId, &LogEnd)> = ends.collect::<Option<_>>()?;
     ends.retain(|(_, (last, _))| last.is_some());
     let revision = placed.revision;
     if let Some((node, (_, members))) = ends.into_iter().max_by_key(|(_, (last, _))| *last) {
@@ -78,7 +78,7 @@ pub(super) fn rescue(
 impl Placement {
     /// Continues the groups that have lost their majority with the forgotten node `id`, and adds a
     /// sentence for each to `losses`. Blocks: do not call on a runtime thread.
-    pub(crate) fn rescue_groups(&self, id: u64, losses: &mut Vec<String>) {
+    pub(crate) fn rescue_groups(&self, id: NodeId, losses: &mut Vec<String>) {
         let conditions = self.placement_conditions();
         let groups: Vec<(GroupId, u64)> = {
             let topology = self.base.topology();

@@ -1,9 +1,9 @@
 //! Derives from the metadata which members a group is to have. It is pure.
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
+use leveret_cluster::is_placed;
 use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::node_of;
-use leveret_cluster::{GroupId, is_placed};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 
 use super::steps::placed_target;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{MemberId, NodeId};
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{Membership, node_of};
@@ -30,7 +30,7 @@ pub(crate) fn metadata_target(topology: &Topology, present: &Membership) -> Meta
     let mut wanted = target_members(topology, METADATA_GROUP, members);
     let mut demote = BTreeSet::new();
     if topology.has_placement() {
-        let voters: BTreeSet<u64> = present.voter_ids().map(node_of).collect();
+        let voters: BTreeSet<NodeId> = present.voter_ids().map(node_of).collect();
         let staying = wanted.voters.iter().map(|id| node_of(*id));
         let chosen = choose(topology, staying.collect(), &voters);
         let is_chosen = |id: &MemberId| chosen.contains(&node_of(*id));
@@ -40,7 +40,11 @@ pub(crate) fn metadata_target(topology: &Topology, present: &Membership) -> Meta
     MetadataTarget { wanted, demote }
 }
 
-fn choose(topology: &Topology, staying: Vec<u64>, voters: &BTreeSet<u64>) -> BTreeSet<u64> {
+fn choose(
+    topology: &Topology,
+    staying: Vec<NodeId>,
+    voters: &BTreeSet<NodeId>,
+) -> BTreeSet<NodeId> {
     let has_room = staying.len() <= METADATA_VOTERS_MAX;
     let may_vote = |node: &NodeInfo| {
         voters.contains(&node.id) || node.up || (has_room && node.state == NodeState::Joining)
@@ -49,9 +53,9 @@ fn choose(topology: &Topology, staying: Vec<u64>, voters: &BTreeSet<u64>) -> BTr
     left.retain(|id| topology.node(*id).is_some_and(may_vote));
     let mut chosen = BTreeSet::new();
     while chosen.len() < METADATA_VOTERS_MAX {
-        let rank = |id: &u64| {
+        let rank = |id: &NodeId| {
             let own = topology.node_placement(*id);
-            let shares_zone = |other: &&u64| topology.node_placement(**other).zone == own.zone;
+            let shares_zone = |other: &&NodeId| topology.node_placement(**other).zone == own.zone;
             let in_zone = chosen.iter().filter(shares_zone).count();
             (own.is_evacuated(), in_zone, !voters.contains(id))
         };
@@ -73,15 +77,15 @@ mod tests {
     use crate::replicas::groups::node_up as up;
 
     /// The nodes that are to vote and those to demote, among seven of which `voters` vote.
-    fn target(version: u16, more: &[Command], voters: &[u64]) -> (Vec<u64>, Vec<u64>) {
+    fn target(version: u16, more: &[Command], voters: &[NodeId]) -> (Vec<NodeId>, Vec<NodeId>) {
         let mut topology = Topology::new();
-        let ups = (1..=7).map(|node| up(node, 0));
+        let ups = (1..=7).map(|node| up(NodeId(node), 0));
         let commands = ups.chain([Command::SetClusterVersion(version)]);
         for (index, command) in (1..).zip(commands.chain(more.iter().cloned())) {
             command.apply(&mut topology, index).expect("applied");
         }
         let voters = voters.iter().map(|node| member_id(*node, 0)).collect();
-        let all = (1..=7).map(|node| member_id(node, 0));
+        let all = (1..=7).map(|node| member_id(NodeId(node), 0));
         let target = metadata_target(&topology, &Membership::new_with_defaults(vec![voters], all));
         let nodes = |members: BTreeSet<MemberId>| members.into_iter().map(node_of).collect();
         (nodes(target.wanted.voters), nodes(target.demote))
@@ -89,10 +93,16 @@ mod tests {
 
     #[test]
     fn five_nodes_vote_from_version_4() {
-        let all = [1, 2, 3, 4, 5, 6, 7];
+        let all = [1, 2, 3, 4, 5, 6, 7].map(NodeId);
         assert_eq!(target(3, &[], &all), (all.to_vec(), vec![]));
-        assert_eq!(target(4, &[], &all), (vec![1, 2, 3, 4, 5], vec![6, 7]));
-        let later = [2, 3, 5, 6, 7];
+        assert_eq!(
+            target(4, &[], &all),
+            (
+                vec![NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)],
+                vec![NodeId(6), NodeId(7)]
+            )
+        );
+        let later = [2, 3, 5, 6, 7].map(NodeId);
         assert_eq!(target(4, &[], &later), (later.to_vec(), vec![]));
     }
 
@@ -100,16 +110,22 @@ mod tests {
     fn running_learner_replaces_a_leaving_voter() {
         let (node, boot) = (6, 1);
         let more = [
-            Command::NodeDown(NodeDown { node, boot }),
-            Command::ForgetNode(ChangeNode { node: 2 }),
+            Command::NodeDown(NodeDown {
+                node: NodeId(node),
+                boot,
+            }),
+            Command::ForgetNode(ChangeNode { node: NodeId(2) }),
         ];
-        assert_eq!(target(4, &more, &[1, 2, 3, 4, 5]).0, [1, 3, 4, 5, 7]);
+        assert_eq!(
+            target(4, &more, &[1, 2, 3, 4, 5].map(NodeId)).0,
+            [1, 3, 4, 5, 7].map(NodeId)
+        );
     }
 
     #[test]
     fn no_zone_of_three_keeps_a_majority_of_the_voters() {
-        let zones = (1..).zip(["a", "a", "a", "b", "b", "c", "c"]);
-        let describe = |(node, zone): (u64, &str)| {
+        let zones = (1..).map(NodeId).zip(["a", "a", "a", "b", "b", "c", "c"]);
+        let describe = |(node, zone): (NodeId, &str)| {
             Command::from(PlacementChange::Describe {
                 node,
                 zone: zone.into(),
@@ -117,10 +133,10 @@ mod tests {
             })
         };
         let more: Vec<Command> = zones.map(describe).collect();
-        let spread = vec![1, 2, 4, 5, 6];
+        let spread = [1, 2, 4, 5, 6].map(NodeId).to_vec();
         assert_eq!(
-            target(4, &more, &[1, 2, 3, 4, 5]),
-            (spread.clone(), vec![3])
+            target(4, &more, &[1, 2, 3, 4, 5].map(NodeId)),
+            (spread.clone(), vec![NodeId(3)])
         );
         assert_eq!(target(4, &more, &spread), (spread.clone(), vec![]));
     }

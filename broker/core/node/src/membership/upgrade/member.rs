@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::ticks::{next_beat, next_tick};
@@ -61,7 +62,7 @@ impl Upgrade {
             return Vec::new();
         };
         let members: Vec<_> = self.base.topology().nodes().cloned().collect();
-        let version_of = |id: u64, name: &str| {
+        let version_of = |id: NodeId, name: &str| {
             let mut version = NodeVersion {
                 name: name.to_owned(),
                 ..NodeVersion::default()

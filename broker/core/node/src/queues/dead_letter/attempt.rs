@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, Progress,
-    QueueId, Seq, Store, TargetFilter,
+    Seq, Store, TargetFilter,
 };
 use leveret_replication::session::OUTCOME_UNKNOWN;
 use leveret_topology::{Budget, Overflow, Publication, QueueInfo, RestoreHold, Routing};
@@ -85,7 +85,7 @@ impl Stuck {
         } = self.0;
         let cause = obstacles.first().copied().filter(|_| !waits_for_bind);
         let is_unroutable = obstacles.contains(&Obstacle::Unroutable);
-        let letter = (source.id.0, seq);
+        let letter = (source.id, seq);
         let is_unswept = machine.dead_stuck(letter, progress, obstacles, now_ms, store, effects);
         if let Some(cause) = cause {
             let unroutable_in = is_unroutable.then_some(topology_version);
@@ -237,7 +237,7 @@ impl Attempt {
         let refuses = || refuses_at_limit(queue);
         match self.hand_on {
             HandOn::AtLeastOnce => {
-                refuses() || checks.is_some_and(|checks| checks.may_refuse(queue.id.0))
+                refuses() || checks.is_some_and(|checks| checks.may_refuse(queue.id))
             }
             // Such a queue refuses a message only while it cannot pass it on.
             _ if passes_on(queue) => refuses(),
@@ -272,7 +272,7 @@ impl Attempt {
         let checks = of_dead_letter.as_ref().or(checks);
         route.retain(|queue| {
             let progress = &self.progress;
-            let is_done = progress.done.binary_search(&queue.id.0).is_ok();
+            let is_done = progress.done.binary_search(&queue.id).is_ok();
             !is_done && (!progress.has_unnamed || progress.lacking.matches(&queue.name))
         });
         if groups.is_replicated() {
@@ -296,7 +296,7 @@ impl Attempt {
             limited.rotate_left(start);
         }
         for queue in limited {
-            let (id, bytes_max) = (queue.id.0, queue.settings.max_length_bytes);
+            let (id, bytes_max) = (queue.id, queue.settings.max_length_bytes);
             // A `drop-head` queue refuses only duplicates. It accepts a message of any size.
             if bytes_max.is_some_and(|max| body_bytes as u64 > max)
                 && queue.settings.overflow != Overflow::DropHead
@@ -322,9 +322,9 @@ impl Attempt {
                     continue;
                 };
                 for queue in route.extract_if(.., |queue| {
-                    cluster.groups.forwarding.has_left(queue.id.0, group)
+                    cluster.groups.forwarding.has_left(queue.id, group)
                 }) {
-                    self.postpone(obstacle, &[queue.id.0]);
+                    self.postpone(obstacle, &[queue.id]);
                 }
             }
         }
@@ -335,7 +335,7 @@ impl Attempt {
             let can_wait = !self.is_admitted;
             if !session.is_some_and(|session| in_flight.admits(group, session, can_wait)) {
                 for queue in route.extract_if(.., |queue| queue.group == group) {
-                    self.postpone(obstacle, &[queue.id.0]);
+                    self.postpone(obstacle, &[queue.id]);
                 }
             }
         }
@@ -402,7 +402,7 @@ impl Attempt {
         let mut lacking = TargetFilter::default();
         if self.has_reached_a_target() {
             let topology = groups.base.topology();
-            let queue = |id: &QueueId| topology.queue_by_id(leveret_topology::QueueId(*id));
+            let queue = |id: &QueueId| topology.queue_by_id(*id);
             for queue in self.missed.iter().filter_map(queue) {
                 lacking.add(&queue.name);
             }

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use leveret_cluster::{GroupId, Notify};
+use leveret_bytes::GroupId;
+use leveret_cluster::Notify;
 use leveret_host::Age;
 use leveret_queue::{Obstacle, Share};
 use leveret_replication::session::{GroupSession, Refused};
@@ -130,14 +131,14 @@ impl InFlight {
         for (group, letter) in stalled {
             *letter.share.lock() = Default::default();
             if let Some((attempt, _)) = letter.state.lock().as_ref() {
-                sources.insert(attempt.source.id.0, (Arc::clone(&attempt.source), group));
+                sources.insert(attempt.source.id, (Arc::clone(&attempt.source), group));
             }
         }
         for (source, group) in sources.into_values() {
             if let Some(own) = queues.group_handle(source.group) {
                 let now_ms = queues.base.now_ms();
                 own.change(now_ms, |machine, effects| {
-                    machine.mark_in_flight(source.id.0, now_ms, &**queues.base.bodies(), effects);
+                    machine.mark_in_flight(source.id, now_ms, &**queues.base.bodies(), effects);
                 });
             }
             queues
@@ -196,7 +197,7 @@ impl Notify for Pending {
             return;
         };
         let (group, now_ms) = (source.replica(), queues.base.now_ms());
-        let (queue, seq, reason) = (attempt.source.id.0, attempt.seq, attempt.reason);
+        let (queue, seq, reason) = (attempt.source.id, attempt.seq, attempt.reason);
         if let Some(stuck) = attempt.finish(&queues) {
             group.with_leading_machine(now_ms, |machine, effects| {
                 stuck.apply(&queues, machine, now_ms, &**queues.base.bodies(), effects);

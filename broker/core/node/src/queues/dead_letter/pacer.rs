@@ -16,9 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use leveret_bytes::QueueId;
 use leveret_cluster::ticks::next_tick;
 use leveret_host::Age;
-use leveret_queue::{DeadLetter, QueueId};
+use leveret_queue::DeadLetter;
 use leveret_replication::session::Leader;
 use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
@@ -119,7 +120,7 @@ impl Pacer {
     /// Passes the waiting letters to `route`, while the node `may_route`. It never returns.
     pub(super) async fn run(&self, may_route: impl Fn() -> bool, route: impl Fn(Letter)) {
         self.is_running.store(true, SeqCst);
-        let mut next = 0;
+        let mut next = QueueId(0);
         loop {
             self.wakeup.notified().await;
             while !self.waiting.lock().is_empty() {
@@ -179,7 +180,7 @@ impl Pacer {
             if waiting.get(&source).is_some_and(VecDeque::is_empty) {
                 waiting.remove(&source);
             }
-            *next = source.wrapping_add(1);
+            *next = QueueId(source.0.wrapping_add(1));
             letters += 1;
         }
         letters > 0

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_host::Age;
-use leveret_queue::{Machine, Obstacle, QueueId, QueueRef};
+use leveret_queue::{Machine, Obstacle, QueueRef};
 use leveret_stats::StuckReport;
 use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
@@ -64,7 +64,7 @@ impl LogBudget {
 
 fn info(groups: &Queues, id: QueueId) -> Option<std::sync::Arc<QueueInfo>> {
     let topology = groups.base.topology();
-    topology.queue_by_id(leveret_topology::QueueId(id)).cloned()
+    topology.queue_by_id(id).cloned()
 }
 
 /// The obstacle of most of a queue's stuck letters.
@@ -133,7 +133,7 @@ impl StuckQueues {
         let now = leveret_host::now();
         let mut queues = self.queues.lock();
         let mut has_work = is_unswept;
-        let source = queues.entry(queue.id.0).or_insert_with(|| {
+        let source = queues.entry(queue.id).or_insert_with(|| {
             has_work = true;
             Source {
                 group: queue.group,
@@ -244,7 +244,7 @@ impl StuckQueues {
         dropped: u64,
         budget: &mut LogBudget,
     ) {
-        let id = queue.id.0;
+        let id = queue.id;
         let stuck = source.stuck(groups, id);
         if stuck.is_none() && dropped == 0 {
             let mut queues = self.queues.lock();

@@ -28,7 +28,7 @@ impl State {
     #[inline]
     pub(super) fn follow_durable_bounds(&mut self) {
         if let Some(end) = &mut BoundLog::of(&mut self.effects).streams.durable_end {
-            end.0 = self.log.journal().durable().to_u64();
+            end.0 = self.log.journal().durable().0;
         }
         while let Some(&(location, record)) = self.unsynced_bounds.front()
             && location < self.log.journal().durable()

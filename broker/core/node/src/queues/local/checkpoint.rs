@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use leveret_body_store::relocate_segments;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location};
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::log::reclaim::{Reclaim, ReclaimError, Snapshot};
-use leveret_queue::{EntryBuf, Location, Machine, StoreError};
+use leveret_queue::{EntryBuf, Machine, StoreError};
 use leveret_storage::Record;
 
 use super::QueueGroup;
@@ -107,7 +107,7 @@ impl QueueGroup {
                 unsynced = 0;
             }
             unsynced += entry.len();
-            Ok(Location(log.append(entry, false).map_err(failed)?.to_u64()))
+            Ok(Location(log.append(entry, false).map_err(failed)?.0))
         };
         let states = state
             .machine
@@ -127,5 +127,5 @@ pub(crate) fn replay(
     record: &Record,
 ) -> Result<(), leveret_queue::EntryError> {
     let entry = EntryBuf::shared(record.payload.clone());
-    machine.replay(&entry, Location(record.location.to_u64()))
+    machine.replay(&entry, record.location)
 }

@@ -3,8 +3,9 @@
 //! Its records go to the journal as one unit, which a restart replays whole or not at all. Very many
 //! settles are recorded in slices before that unit, and applied in slices after it.
 
+use leveret_bytes::Location;
 use leveret_queue::transaction::Failure;
-use leveret_queue::{EntryBuilder, Location, SettleRange};
+use leveret_queue::{EntryBuilder, SettleRange};
 use leveret_replication::slices::TimedGuard;
 use leveret_storage::{AppendError, Journal};
 
@@ -128,7 +129,7 @@ impl QueueGroup {
         committed.at = locations.last().copied();
         for (group, mut guard, entry, record) in ready {
             let at = record.and_then(|record| locations.get(record));
-            let location = at.map_or(Location::NONE, |at| Location(at.to_u64()));
+            let location = at.copied().unwrap_or(Location::NONE);
             Self::apply(&mut guard, &group.store, &entry, location, now_ms);
             group.trace_entry(group.tracing.has_watches().then_some(entry), now_ms);
             follow_up.merge(group.finish(guard));

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 
 use leveret_body_store::RELOCATE_SLICE;
+use leveret_bytes::{Location, QueueId};
 use leveret_cluster::log::compactor::{Compactable, Messages};
-use leveret_queue::{Location, QueueId, Seq, StoreError};
+use leveret_queue::{Seq, StoreError};
 
 use super::QueueGroup;
 use crate::queues::follow_up::FollowUp;
@@ -19,7 +20,7 @@ impl Compactable for QueueGroup {
                 let at = self.state.lock().log.append(entry, false)?;
                 for slice in moved.chunks(RELOCATE_SLICE) {
                     let mut state = self.state.lock_for("relocate");
-                    state.machine.relocated(slice, Location(at.to_u64()));
+                    state.machine.relocated(slice, at);
                 }
                 Ok(at)
             })
@@ -65,7 +66,7 @@ impl QueueGroup {
             }
             let at = log.append(entry, false);
             Ok(Location(
-                at.map_err(|error| StoreError(error.to_string()))?.to_u64(),
+                at.map_err(|error| StoreError(error.to_string()))?.0,
             ))
         };
         let copied = state

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use leveret_bytes::QueueId;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
-use leveret_queue::{ConsumerSlot, DeadLetter, QueueId, Waiter};
+use leveret_queue::{ConsumerSlot, DeadLetter, Waiter};
 use parking_lot::Mutex;
 
 use super::QueueGroup;

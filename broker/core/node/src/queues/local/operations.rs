@@ -3,9 +3,10 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, DeadReason, GetResult, Limiter, QueueId, Seq, Settings, Waiter,
+    ConsumerSlot, ConsumerSpec, DeadReason, GetResult, Limiter, Seq, Settings, Waiter,
 };
 use leveret_topology::QueueInfo;
 
@@ -187,7 +188,7 @@ impl Queues {
     /// topology lock keeps the queue from expiring first.
     pub(crate) fn touch(&self, queue: &QueueInfo, now_ms: u64) {
         if let Some(group) = self.group(queue.group) {
-            group.touch(queue.id.0, now_ms);
+            group.touch(queue.id, now_ms);
         }
     }
 }

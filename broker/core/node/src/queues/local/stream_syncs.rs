@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::{Location, QueueId};
 use leveret_cluster::Notify;
-use leveret_queue::{BoundLog, Location, QueueId};
+use leveret_queue::BoundLog;
 
 use super::{QueueGroup, State};
 use crate::Queues;
@@ -56,7 +57,7 @@ impl Queues {
         loop {
             let (durable, mut waits) = (self.base.durable(), false);
             for group in self.groups() {
-                let (synced, has_more) = group.take_synced_streams(Location(durable.to_u64()));
+                let (synced, has_more) = group.take_synced_streams(durable);
                 waits |= has_more;
                 for stream in synced {
                     let now_ms = self.base.now_ms();

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use leveret_body_store::BodyStore;
+use leveret_bytes::Location;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
-use leveret_queue::{EntryBuf, EntryBuilder, Location, SettleRange};
+use leveret_queue::{EntryBuf, EntryBuilder, SettleRange};
 use leveret_replication::slices::TimedGuard;
 use leveret_storage::AppendError;
 
@@ -59,7 +60,7 @@ impl QueueGroup {
             if durable {
                 let at = state.log.append(entry.to_bytes(), submission.sync)?;
                 receipt.commit = CommitPoint::Journal(at);
-                location = Location(at.to_u64());
+                location = at;
             }
             Self::apply(state, &self.store, &entry, location, now_ms);
             receipt.congested = std::mem::take(&mut state.effects.crowded);
@@ -119,7 +120,7 @@ impl QueueGroup {
         guard: &mut TimedGuard<'_, State>,
         settles: &[SettleRange],
         now_ms: u64,
-    ) -> Option<leveret_storage::Location> {
+    ) -> Option<Location> {
         // The machine slices a large requeue itself, so that the messages keep their order.
         let is_requeue = |range: &SettleRange| range.how == leveret_queue::Settle::Requeue;
         let mut last = None;

@@ -1,7 +1,8 @@
 //! Read-only queries of a local group: counts, stats snapshots, peeks and captures for backups.
 
+use leveret_bytes::QueueId;
 use leveret_queue::capture::QueueCapture;
-use leveret_queue::{GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
+use leveret_queue::{GetResult, PEEK_BYTES_MAX, QueueView, StoreError};
 
 use super::QueueGroup;
 

@@ -1,6 +1,7 @@
 //! This node's part of the queues' waits, publishers and symptoms, and its lifetime counters.
 
-use leveret_queue::{QueueId, QueueRef, Totals, WaitTimes};
+use leveret_bytes::QueueId;
+use leveret_queue::{QueueRef, Totals, WaitTimes};
 use leveret_stats::{NodeTotals, QueueActivity, WaitReport};
 use leveret_topology::Name;
 
@@ -51,12 +52,7 @@ impl ActivityReports<'_> {
     }
 
     fn waits_of(&self, id: QueueId) -> Option<WaitTimes> {
-        let group = self
-            .0
-            .base
-            .topology()
-            .queue_by_id(leveret_topology::QueueId(id))?
-            .group;
+        let group = self.0.base.topology().queue_by_id(id)?.group;
         let group = self.0.queues.group_handle(group)?;
         group
             .with_machine(|machine| Some(machine.queue(id)?.waits().cloned().unwrap_or_default()))?

@@ -3,8 +3,9 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use leveret_bytes::QueueId;
 use leveret_host::Age;
-use leveret_queue::{Machine, Message, QueueId, QueueRef, Seq};
+use leveret_queue::{Machine, Message, QueueRef, Seq};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 

@@ -1,7 +1,8 @@
 //! The answers about queues that travel as little-endian `u64` words.
 
 use bytes::Bytes;
-use leveret_queue::{Counters, Depth, QueueId, QueueView};
+use leveret_bytes::QueueId;
+use leveret_queue::{Counters, Depth, QueueView};
 use leveret_stats::RetryReport;
 use rustc_hash::FxHashMap;
 
@@ -49,7 +50,7 @@ impl Codec<FxHashMap<QueueId, RetryReport>> for Binary {
     fn encode(answer: FxHashMap<QueueId, RetryReport>, _: Form) -> Option<Vec<u8>> {
         let reports = answer.iter();
         Some(encode_rows(reports.map(|(id, report)| {
-            [*id, report.messages, report.next_ms, report.last_ms]
+            [id.0, report.messages, report.next_ms, report.last_ms]
         })))
     }
 
@@ -60,7 +61,7 @@ impl Codec<FxHashMap<QueueId, RetryReport>> for Binary {
                 next_ms,
                 last_ms,
             };
-            (queue, report)
+            (QueueId(queue), report)
         };
         Some(decode_rows(&bytes).map(report).collect())
     }
@@ -71,7 +72,7 @@ fn words_of(view: &QueueView) -> [u64; VIEW_WORDS] {
     // No timestamp or consumer handle reaches `u64::MAX`.
     let or_none = |value: Option<u64>| value.unwrap_or(u64::MAX);
     let head = [
-        view.id,
+        view.id.0,
         depth.ready,
         depth.unacked,
         depth.ready_bytes,
@@ -108,7 +109,7 @@ fn view_of(words: &[u64; VIEW_WORDS]) -> QueueView {
         *field = count;
     }
     QueueView {
-        id,
+        id: QueueId(id),
         depth: Depth {
             ready,
             unacked,
@@ -163,13 +164,13 @@ mod tests {
             last_ms: 3,
         };
         check::<Retries>(
-            FxHashMap::from_iter([(7, retries)]),
+            FxHashMap::from_iter([(QueueId(7), retries)]),
             b"\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
         );
-        check::<OldestAges>(vec![(7, 60)], "[[7,60]]");
+        check::<OldestAges>(vec![(QueueId(7), 60)], "[[7,60]]");
         check::<Stuck>(
             BTreeMap::from([(
-                7,
+                QueueId(7),
                 leveret_stats::StuckReport {
                     messages: 2,
                     cause: "full".into(),
@@ -182,7 +183,7 @@ mod tests {
             r#"{"totals":{"keys":0,"blocked_keys":0,"messages_unindexed":0,"index_full":false},"largest":[],"blocked":[]}"#,
         );
         let problems = BTreeMap::from([(
-            7,
+            QueueId(7),
             KeyProblems {
                 totals: Default::default(),
                 failing: None,

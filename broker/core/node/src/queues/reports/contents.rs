@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_queue::{QueueId, QueueView};
+use leveret_bytes::QueueId;
+use leveret_queue::QueueView;
 use leveret_stats::{RetryReport, StuckReport};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
@@ -42,7 +43,7 @@ impl QueueCensus {
 
     /// A queue's counts, or `None` if no leader has answered.
     pub fn of(&self, queue: &QueueInfo) -> Option<QueueCounts<'_>> {
-        let id = &queue.id.0;
+        let id = &queue.id;
         let view = self.views.get(id)?;
         let retrying = self.retrying.get(id).map_or(0, |report| report.messages);
         let stuck = self.stuck.get(id).map_or(0, |report| report.messages);
@@ -77,7 +78,7 @@ impl QueueReports {
         let replicas = std::cell::LazyCell::new(|| self.longest_replicas());
         let content = |queue: &QueueInfo| {
             let Some(counts) = census.of(queue) else {
-                return replicas.get(&queue.id.0).map(|&all| Content {
+                return replicas.get(&queue.id).map(|&all| Content {
                     waiting: all,
                     transient: 0,
                     all,

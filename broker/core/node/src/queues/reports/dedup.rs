@@ -2,7 +2,7 @@
 
 use leveret_queue::dedup::{self, KeyStats, Scope};
 use leveret_stats::{DedupReport, DedupTotals};
-use leveret_topology::{QueueId, VHost};
+use leveret_topology::VHost;
 
 use super::peers::Deduplication;
 use crate::QueueReports;
@@ -28,7 +28,7 @@ impl QueueReports {
         let stats = self.key_stats();
         let topology = self.base.topology();
         let report = |set: KeyStats| {
-            let queue = topology.queue_by_id(QueueId(set.queue));
+            let queue = topology.queue_by_id(set.queue);
             let queue = queue.filter(|queue| queue.vhost.as_str() == vhost)?;
             let (by, exchange) = match set.scope {
                 Scope::QUEUED => ("queue", None),

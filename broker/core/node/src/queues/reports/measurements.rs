@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use leveret_amqp_codec::PropertiesRef;
+use leveret_bytes::QueueId;
 use leveret_host::Age;
-use leveret_queue::{Machine, Measurements, Message, QueueId, Seq};
+use leveret_queue::{Machine, Measurements, Message, Seq};
 use leveret_stats::{QueueReport, ReportsByQueue, idle_since};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::{NodeId, QueueId};
 use leveret_queue::dispatch::{KeySummary, KeyView};
-use leveret_queue::{ConsumerSlot, QueueId, QueueRef};
+use leveret_queue::{ConsumerSlot, QueueRef};
 use leveret_stats::KeyTotals;
 use leveret_topology::QueueInfo;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ const EXAMINED_MAX: usize = 1000;
 const REQUEUES_MIN: u32 = 3;
 
 /// The node of a consumer, which is `None` for a local queue, and its [`ConsumerSlot::key`] there.
-pub(crate) type Holder = (Option<u64>, u64);
+pub(crate) type Holder = (Option<NodeId>, u64);
 
 /// One key, with the field names of the HTTP API.
 #[derive(Serialize, Deserialize)]
@@ -115,7 +116,7 @@ impl QueueReports {
 
     fn queue_info(&self, id: QueueId) -> Option<std::sync::Arc<QueueInfo>> {
         let topology = self.base.topology();
-        topology.queue_by_id(leveret_topology::QueueId(id)).cloned()
+        topology.queue_by_id(id).cloned()
     }
 
     pub(super) fn own_key_listing(&self, id: QueueId, limit: usize) -> Option<KeyListing> {
@@ -134,7 +135,7 @@ impl QueueReports {
     /// The `limit` largest and the `limit` longest blocked keys, or `None` if no leader answers.
     /// Blocks, so runtime threads must not call it.
     pub(crate) fn key_listing(&self, info: &QueueInfo, limit: usize) -> Option<KeyListing> {
-        let queue = info.id.0;
+        let queue = info.id;
         self.ask_leader(info, &NotableKeys { queue, limit })
     }
 

@@ -14,8 +14,9 @@ pub(crate) mod selected;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_host::Age;
-use leveret_queue::{GetResult, QueueId, QueueView, StoreError};
+use leveret_queue::{GetResult, QueueView, StoreError};
 use leveret_stats::StuckReport;
 use leveret_topology::{NodeInfo, QueueInfo};
 use rustc_hash::FxHashSet;
@@ -63,7 +64,7 @@ impl QueueReports {
         let left = || ELECTION_TIMEOUT.saturating_sub(start.age());
         let mut seen: FxHashSet<QueueId> = views.iter().map(|view| view.id).collect();
         for queue in self.unreported_groups(&seen) {
-            if seen.contains(&queue.id.0) || left().is_zero() {
+            if seen.contains(&queue.id) || left().is_zero() {
                 continue;
             }
             self.queues.retry_on_leader(&queue, left(), &mut |leader| {
@@ -73,7 +74,7 @@ impl QueueReports {
                         .flatten()
                         .filter(|view| seen.insert(view.id)),
                 );
-                seen.contains(&queue.id.0)
+                seen.contains(&queue.id)
             });
         }
         views
@@ -85,7 +86,7 @@ impl QueueReports {
         let mut groups = BTreeMap::new();
         for queue in topology.queues() {
             let unreported = groups.entry(queue.group).or_insert(Some(queue));
-            if seen.contains(&queue.id.0) {
+            if seen.contains(&queue.id) {
                 *unreported = None;
             }
         }
@@ -96,7 +97,7 @@ impl QueueReports {
     /// The stats snapshot of one queue, or `None` if its leader does not answer. Blocks, so runtime
     /// threads must not call it.
     pub fn view_everywhere(&self, queue: &QueueInfo) -> Option<QueueView> {
-        let id = queue.id.0;
+        let id = queue.id;
         match self.queues.group_handle(queue.group)? {
             GroupHandle::Local(_, group) => group.view(id),
             GroupHandle::Replicated(_) => self.ask_leader(queue, &View(id, queue.group))?.pop(),
@@ -107,8 +108,8 @@ impl QueueReports {
     /// this node does not serve the queue.
     pub fn peek(
         &self,
-        group: u32,
-        queue: u64,
+        group: GroupId,
+        queue: QueueId,
         skip: u64,
         count: usize,
     ) -> Option<Result<Vec<GetResult>, StoreError>> {
@@ -147,7 +148,7 @@ impl QueueReports {
     /// False if this node does not serve the queue.
     pub fn has_demand(&self, queue: &QueueInfo) -> bool {
         let demand = self.queues.group_handle(queue.group).and_then(|group| {
-            group.with_machine(|machine| machine.queue(queue.id.0).is_some_and(|q| q.has_demand()))
+            group.with_machine(|machine| machine.queue(queue.id).is_some_and(|q| q.has_demand()))
         });
         demand == Some(true)
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
-use leveret_queue::{QueueId, QueueView};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::QueueView;
 use leveret_stats::{DedupReport, RetryReport, StuckReport};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
@@ -94,6 +94,6 @@ impl QueueReports {
 
     /// A queue's length in messages and bytes, or `None` if its leader does not answer.
     pub(crate) fn length_everywhere(&self, queue: &QueueInfo) -> Option<(u64, u64)> {
-        self.ask_leader(queue, &Length(queue.id.0, queue.group))
+        self.ask_leader(queue, &Length(queue.id, queue.group))
     }
 }

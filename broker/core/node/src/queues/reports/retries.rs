@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::GroupId;
-use leveret_queue::{Cursor, Machine, QueueId, QueueRef};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::{Cursor, Machine, QueueRef};
 use leveret_stats::RetryReport;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;

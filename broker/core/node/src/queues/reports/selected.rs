@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::GroupId;
-use leveret_queue::{Cursor, Machine, QueueId, QueueView};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::{Cursor, Machine, QueueView};
 use leveret_stats::QueueReport;
 
 use crate::QueueReports;

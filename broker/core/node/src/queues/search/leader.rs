@@ -5,10 +5,11 @@ use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::{Location, QueueId};
 use leveret_host::Age;
 use leveret_queue::account::Reason;
 use leveret_queue::listing::{self, Listing, Pick, ReadHints};
-use leveret_queue::{Effects, Location, Machine, Message, Obstacle, Seq};
+use leveret_queue::{Effects, Machine, Message, Obstacle, Seq};
 use leveret_topology::QueueInfo;
 
 use super::filter::{Matcher, cause_name};
@@ -76,7 +77,7 @@ impl Finder {
             Ok(matcher) => matcher,
             Err(refusal) => return Some(Err(refusal.text)),
         };
-        let (id, store) = (queue.id.0, &*self.base.bodies);
+        let (id, store) = (queue.id, &*self.base.bodies);
         let group = self.queues.group_handle(queue.group)?;
         let unacked = match scan.mode {
             Mode::AnyState => scan.seqs.clone(),
@@ -168,7 +169,7 @@ impl Finder {
         Some(Ok(page))
     }
 
-    fn keep_hints(&self, queue: u64, hints: ReadHints) {
+    fn keep_hints(&self, queue: QueueId, hints: ReadHints) {
         let mut all = self.hints.lock();
         if all.len() >= HINTS_MAX {
             all.clear();
@@ -193,7 +194,7 @@ impl Finder {
         let (now_ms, store) = (self.base.now_ms(), &*self.base.bodies);
         let remove = |machine: &mut Machine, effects: &mut Effects| {
             machine.remove_picks(
-                (queue.id.0, removal.job),
+                (queue.id, removal.job),
                 &picks,
                 reason,
                 now_ms,

@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::QueueId;
 use leveret_host::Age;
 use leveret_queue::Seq;
 use leveret_queue::listing::ReadHints;
-use leveret_topology::{QueueId, QueueInfo, Refusal};
+use leveret_topology::{QueueInfo, Refusal};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -62,7 +63,7 @@ pub(crate) fn unavailable(text: impl Into<String>) -> Refusal {
 pub(crate) struct Finder {
     base: Arc<Base>,
     queues: Arc<Queues>,
-    hints: Mutex<FxHashMap<u64, ReadHints>>,
+    hints: Mutex<FxHashMap<QueueId, ReadHints>>,
 }
 
 impl Finder {

@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_bytes::ClusterFeature;
-use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable, is_placed};
+use leveret_bytes::{ClusterFeature, GroupId, QueueId};
+use leveret_cluster::{MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable, is_placed};
 use leveret_host::blocking::run_blocking;
 use leveret_queue::transaction::{Failure, OutboxItem, TransactionId};
-use leveret_queue::{EntryBuilder, QueueId, SettleRange};
+use leveret_queue::{EntryBuilder, SettleRange};
 use leveret_replication::StepAction;
 use leveret_topology::QueueType;
 
@@ -121,7 +121,7 @@ impl Coordinator {
     /// Divides the work that is left by the present groups of its queues.
     fn shares(&self) -> BTreeMap<GroupId, Share> {
         let topology = self.queues.base.topology();
-        let info_of = |queue| topology.queue_by_id(leveret_topology::QueueId(queue));
+        let info_of = |queue| topology.queue_by_id(queue);
         let mut shares = BTreeMap::<GroupId, Share>::new();
         for (&queue, target) in &self.transaction.targets {
             let info = info_of(queue);

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::{GroupId, is_placed};
-use leveret_queue::QueueId;
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::is_placed;
 use leveret_queue::transaction::TransactionId;
 use leveret_replication::leader::PAUSE_MS;
 use leveret_replication::session::GroupSession;
@@ -70,7 +70,7 @@ impl ConditionalDelete {
     }
 
     fn info(&self) -> Option<Arc<QueueInfo>> {
-        let id = leveret_topology::QueueId(self.queue);
+        let id = self.queue;
         self.queues.base.topology().queue_by_id(id).cloned()
     }
 

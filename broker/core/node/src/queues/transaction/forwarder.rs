@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::{GroupId, Notify};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::Notify;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_host::Age;
 use leveret_host::blocking::run_blocking;
+use leveret_queue::EntryBuilder;
 use leveret_queue::transaction::{OutboxItem, OutboxPosition};
-use leveret_queue::{EntryBuilder, QueueId};
 use leveret_replication::StepAction;
 use leveret_replication::leader::{OrphanedHold, PendingItem};
 use parking_lot::Mutex;
@@ -166,7 +168,7 @@ impl Queues {
         let topology = self.base.topology();
         // The home counts the messages of a deleted queue, whose group may have no majority.
         let group_of = |queue| {
-            let info = topology.queue_by_id(leveret_topology::QueueId(queue));
+            let info = topology.queue_by_id(queue);
             info.map_or(home, |info| info.group)
         };
         let mut targets = BTreeMap::<GroupId, Vec<QueueId>>::new();
@@ -235,11 +237,7 @@ impl Queues {
             return Vec::new();
         }
         let topology = self.base.topology();
-        let exists = |queue: &QueueId| {
-            topology
-                .queue_by_id(leveret_topology::QueueId(*queue))
-                .is_some()
-        };
+        let exists = |queue: &QueueId| topology.queue_by_id(*queue).is_some();
         let mut deleted = Vec::new();
         let mut is_complete = true;
         for line in self
@@ -294,11 +292,7 @@ impl Queues {
         let fence = self.submit_step(home, id, StepAction::Fence, &[]);
         // Only a home that has lost its log fails a fence, and the transaction is lost with that.
         _ = fence.outcome().await;
-        let info = (self
-            .base
-            .topology()
-            .queue_by_id(leveret_topology::QueueId(queue)))
-        .cloned();
+        let info = (self.base.topology().queue_by_id(queue)).cloned();
         if let Some(session) = info.and_then(|info| self.session(info.group)) {
             session.decide((queue, id), false, None);
         }
@@ -327,7 +321,7 @@ impl Queues {
         drop(lines);
         waiting.retain(|(home, _), _| {
             let group = self.replicated_group(*home);
-            group.is_some_and(|group| group.replica().leader_term() > 0)
+            group.is_some_and(|group| group.replica().leader_term() > LastingTerm(0))
         });
         waiting
     }

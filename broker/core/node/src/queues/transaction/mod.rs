@@ -14,12 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use leveret_cluster::{GroupId, MIRRORED_DURABLE};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::MIRRORED_DURABLE;
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::memory::Area;
-use leveret_queue::{
-    EntryBuilder, Message, NewMessage, QueueId, Settle, SettleRange, UnackedRange,
-};
+use leveret_queue::{EntryBuilder, Message, NewMessage, Settle, SettleRange, UnackedRange};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
@@ -102,14 +101,14 @@ impl Transaction {
         }
         let bytes: usize = message.body.iter().map(|part| part.len()).sum();
         for queue in queues {
-            let target = self.targets.entry(queue.id.0).or_insert(Target {
+            let target = self.targets.entry(queue.id).or_insert(Target {
                 group: queue.group,
                 bytes: 0,
                 may_refuse_duplicates: false,
             });
             target.bytes += bytes;
             target.may_refuse_duplicates |=
-                checks.is_some_and(|checks| checks.may_refuse(queue.id.0));
+                checks.is_some_and(|checks| checks.may_refuse(queue.id));
         }
         enqueue_together(self.entry.get_or_insert_default(), queues, checks, message)
     }
@@ -136,7 +135,7 @@ impl Transaction {
     }
 
     /// Adds the settlement of a range of deliveries.
-    pub fn settle(&mut self, group: GroupId, queue: u64, how: Settle, range: UnackedRange) {
+    pub fn settle(&mut self, group: GroupId, queue: QueueId, how: Settle, range: UnackedRange) {
         self.parts
             .entry(group)
             .or_default()

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_host::Age;
 use leveret_queue::transaction::TransactionId;
 use leveret_replication::StepAction;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_queue::transaction::{Failure, TransactionId};
 use leveret_queue::{SettleRange, StreamAnswer};
 use leveret_replication::{QueueReply, Reply, StepAction};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_topology::Name;
 use litemap::LiteMap;
 

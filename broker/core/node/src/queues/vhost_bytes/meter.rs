@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_cluster::GroupId;
-use leveret_queue::{Cursor, QueueId, QueueRef};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::{Cursor, QueueRef};
 use leveret_topology::{Name, QueueInfo, Topology};
 use litemap::LiteMap;
 use rustc_hash::FxHashMap;
@@ -115,7 +115,7 @@ impl Meter {
         &mut self,
         topology: &Topology,
         limited: impl Iterator<Item = &'a Name> + Clone,
-        changes: Option<Vec<(leveret_topology::QueueId, GroupId)>>,
+        changes: Option<Vec<(QueueId, GroupId)>>,
     ) -> usize {
         let Some(changes) = changes.filter(|_| self.shares.keys().eq(limited.clone())) else {
             *self = Meter::default();
@@ -127,7 +127,7 @@ impl Meter {
         };
         for (id, group) in &changes {
             if let Some(group) = self.groups.get_mut(group) {
-                group.remove(id.0);
+                group.remove(*id);
             }
             if let Some(queue) = topology.queue_by_id(*id) {
                 self.add(queue);
@@ -146,9 +146,9 @@ impl Meter {
             group.shares.push(Share::default());
             group.shares.len() - 1
         });
-        group.queues.entry(queue.id.0).or_insert_with(|| {
+        group.queues.entry(queue.id).or_insert_with(|| {
             group.shares[share].queues += 1;
-            group.added.push(queue.id.0);
+            group.added.push(queue.id);
             (share, Size::default())
         });
     }

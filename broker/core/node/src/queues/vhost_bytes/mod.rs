@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
-use leveret_topology::{Name, QueueId, Topology};
+use leveret_bytes::GroupId;
+use leveret_topology::{Name, Topology};
 use parking_lot::Mutex;
 
 use self::account::{Account, Figures};
@@ -139,7 +139,7 @@ impl VhostBytes {
     fn measure_outboxes(&self) {
         let mut sizes = BTreeMap::<(Name, GroupId), u64>::new();
         for ((home, queue), parts) in self.queues.waiting_parts(INTERVAL) {
-            if let Some(queue) = self.base.topology().queue_by_id(QueueId(queue)) {
+            if let Some(queue) = self.base.topology().queue_by_id(queue) {
                 *sizes.entry((queue.vhost.clone(), home)).or_default() += parts.bytes;
             }
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use leveret_body_store::damage::{Unreadable, Unseen};
-use leveret_cluster::GroupId;
-use leveret_queue::{Effects, EntryBuilder, Location, Machine, Message, QueueId, Run, Seq, Store};
+use leveret_bytes::{GroupId, Location, QueueId};
+use leveret_queue::{Effects, EntryBuilder, Machine, Message, Run, Seq, Store};
 use leveret_replication::leader::ReplicatedGroup;
 
 use crate::recovery::local_damage::Scrubber;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_body_store::damage::Unreadable;
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_host::sync::WaitMutex;
 use leveret_stats::DamageReport;
 use leveret_storage::checkpoint::CheckpointError;
@@ -100,13 +100,13 @@ impl Damage {
     }
 
     /// Records that the only replica of a placed group is missing from this node's disk. Blocks.
-    pub(crate) fn note_lost_group(&self, group: u32) -> std::io::Result<()> {
+    pub(crate) fn note_lost_group(&self, group: GroupId) -> std::io::Result<()> {
         let queues = self.base.topology().queues_in(group);
         if queues == 0 {
             return Ok(());
         }
         tracing::error!(
-            group,
+            group = group.0,
             queues,
             "the checkpoint of a group's only replica is missing; its queues stay declared, and \
              their messages are lost. Check the disk"

@@ -8,10 +8,10 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
+use leveret_bytes::{GroupId, Location};
+use leveret_cluster::{METADATA_GROUP, Replica};
 use leveret_replication::verify::verify_checkpoint;
 use leveret_stats::Loss;
-use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Checkpoint, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk, HostDisk};
 use leveret_storage::offline::{Covered, survey};
@@ -48,7 +48,9 @@ impl Checkpoints {
     fn read(disk: &dyn Disk, dir: &Path) -> Result<Checkpoints, Error> {
         let mut all = Checkpoints::default();
         for name in checkpoint::list(disk, dir)? {
-            let group = name.strip_prefix("group-").and_then(|id| id.parse().ok());
+            let group = name
+                .strip_prefix("group-")
+                .and_then(|id| id.parse().map(GroupId).ok());
             let Some(group) = group.filter(|_| name != VERSION_CHECKPOINT) else {
                 continue;
             };

@@ -4,7 +4,8 @@
 //! If the replay meets damage, the member may be unable to vote until all its peers have answered.
 //! Checkpoint rounds therefore purge the logs up to the end of the damage.
 
-use leveret_storage::{Journal, Location};
+use leveret_bytes::Location;
+use leveret_storage::Journal;
 use parking_lot::Mutex;
 
 /// The end of the last damage in the journal, until the replay starts after it.

@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use leveret_body_store::damage::{Unreadable, Unseen};
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_host::blocking::{LONG_BYTES, run_blocking};
-use leveret_queue::{Location, QueueId, Seq};
+use leveret_queue::Seq;
 use leveret_storage::{DamagedRange, Journal};
 
 use super::ledger::queue_loss;
@@ -135,7 +135,7 @@ impl Scrubber {
             && let Some((id, offset)) = std::mem::take(&mut resolver.damage_ends).pop_last()
             && !self.mode.is_standalone()
         {
-            let end = leveret_storage::Location::new(id, offset);
+            let end = Location::new(id, offset);
             self.damage
                 .replayed
                 .add(end.min(self.base.store.journal().end()));
@@ -166,7 +166,7 @@ impl Scrubber {
     fn survey(&self, resolver: &mut Resolver, segment: u32) -> Option<(Vec<DamagedRange>, Unseen)> {
         let (journal, id) = self.journal_of(segment);
         let mut unseen = self.live_in(segment);
-        let start = leveret_storage::Location::new(id, 0);
+        let start = Location::new(id, 0);
         let mut walk = journal.walk_segment(start).skipping_damage();
         let mut patched = Vec::new();
         for record in walk.by_ref() {
@@ -288,7 +288,7 @@ impl Scrubber {
         let (mut losses, mut queues) = (Vec::new(), Vec::new());
         for (queue, seqs) in by_queue(lost) {
             let seqs = self.with_machine(group, |m, _| m.only_in(queue, segment, &seqs));
-            let id = leveret_topology::QueueId(queue);
+            let id = queue;
             let info = self.base.topology().queue_by_id(id).cloned();
             if let Some((seqs, info)) = seqs.filter(|seqs| !seqs.is_empty()).zip(info) {
                 losses.push(queue_loss(&info.vhost, &info.name, &seqs, &cause(ranges)));

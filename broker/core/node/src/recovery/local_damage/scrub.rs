@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use leveret_bytes::Location;
 use leveret_stats::ScrubReport;
 use leveret_storage::checkpoint::{self, CheckpointError};
-use leveret_storage::{Location, record};
+use leveret_storage::record;
 
 use super::resolve::PAGED;
 use crate::recovery::local_damage::{DamageError, Scrubber};

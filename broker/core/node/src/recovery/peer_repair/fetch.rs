@@ -10,7 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use leveret_body_store::damage::visit_messages;
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use leveret_cluster::bootstrap::message::kind;
+use leveret_cluster::is_placed;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::group::Role;
@@ -18,8 +20,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::message::{Fetch, Report, put_committed, take_committed};
 use leveret_cluster::repair::table::{Action, Finding, Message, decide};
 use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, proven_entries};
-use leveret_cluster::{GroupId, is_placed};
-use leveret_queue::{QueueId, Seq};
+use leveret_queue::Seq;
 use leveret_replication::leader::Copies;
 use leveret_storage::checkpoint;
 use leveret_storage::disk::HostDisk;
@@ -137,7 +138,7 @@ impl Repair {
 
     /// Sends a request to a group's other holders that are reachable. Returns the answers with
     /// their senders, and whether every other member has answered.
-    async fn ask_members(&self, group: GroupId, request: &[u8]) -> (Vec<(u64, Bytes)>, bool) {
+    async fn ask_members(&self, group: GroupId, request: &[u8]) -> (Vec<(NodeId, Bytes)>, bool) {
         let mut others = self.directory.peers(&self.base.topology());
         if let Some(placed) = self.base.topology().placed_group(group) {
             others.retain(|peer| placed.replica(peer.node).is_some());
@@ -156,7 +157,7 @@ impl Repair {
 
     /// Whether the replica that `peer` runs now has a more recent log than `raft`. A peer's status
     /// does not show that, because it can describe a replica that the peer has since deleted.
-    pub(super) async fn is_ahead_now(&self, peer: u64, raft: &NodeGroup) -> bool {
+    pub(super) async fn is_ahead_now(&self, peer: NodeId, raft: &NodeGroup) -> bool {
         let (group, own) = (raft.group(), Report::of(raft));
         let request = Fetch::Report { group }.encode();
         let (answers, _) = self.ask_members(group, &request).await;
@@ -170,7 +171,7 @@ impl Repair {
         self: &Arc<Self>,
         group: GroupId,
         request: Vec<u8>,
-    ) -> (Vec<(u64, Bytes)>, bool) {
+    ) -> (Vec<(NodeId, Bytes)>, bool) {
         let (sender, answers) = crossbeam_channel::unbounded();
         let this = Arc::clone(self);
         leveret_host::spawn_on(self.rpc.runtime(), async move {
@@ -180,7 +181,7 @@ impl Repair {
     }
 
     /// Asks the reachable holders of a group where their logs end. Blocks.
-    pub(crate) fn log_ends(self: &Arc<Self>, group: GroupId) -> BTreeMap<u64, LogEnd> {
+    pub(crate) fn log_ends(self: &Arc<Self>, group: GroupId) -> BTreeMap<NodeId, LogEnd> {
         let request = Fetch::Report { group }.encode();
         let own = self.answer_fetch(&request).ok();
         let (mut answers, _) = self.ask_members_blocking(group, request);
@@ -237,7 +238,7 @@ impl Repair {
             let stored = match hosted.group.restore_copies(queue, &own, &answers) {
                 Ok(messages) => messages,
                 Err(error) => {
-                    tracing::debug!(group, %error, "cannot store fetched messages; retrying");
+                    tracing::debug!(group = group.0, %error, "cannot store fetched messages; retrying");
                     break;
                 }
             };
@@ -289,7 +290,7 @@ impl Repair {
             }
             Supplied::Applied(index) => {
                 if let Err(error) = raft.purge_for_snapshot(index).await {
-                    tracing::debug!(group, %error, "the unreadable log entries stay");
+                    tracing::debug!(group = group.0, %error, "the unreadable log entries stay");
                 }
             }
             Supplied::PurgedBy(_) | Supplied::Nothing => {}

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::{AppliedMembers, Standing};
@@ -29,7 +30,7 @@ impl Repair {
         }
     }
 
-    fn boots(&self) -> BTreeMap<u64, u64> {
+    fn boots(&self) -> BTreeMap<NodeId, u64> {
         let topology = self.base.topology();
         topology.nodes().map(|n| (n.id, n.boot)).collect()
     }
@@ -88,13 +89,13 @@ impl Repair {
     }
 
     /// Whether `peer` has shown that this node has committed metadata without the cluster.
-    pub(crate) fn has_forked_from(&self, peer: u64) -> bool {
+    pub(crate) fn has_forked_from(&self, peer: NodeId) -> bool {
         self.state.standing.has_forked_from(peer)
     }
 
     /// Whether the sessions follow a leadership that `peer` announces. If not, the peer is asked
     /// again once they do.
-    pub(crate) fn takes_announcement(&self, peer: u64) -> bool {
+    pub(crate) fn takes_announcement(&self, peer: NodeId) -> bool {
         let state = &self.state;
         if state.standing.trusts(peer) {
             return true;
@@ -107,7 +108,7 @@ impl Repair {
 
     /// Updates this node's position, and acts on those of `others`. `reported` has the peers whose
     /// refusal is in the log.
-    pub(super) async fn review_lineage(&self, others: &[u64], reported: &mut BTreeSet<u64>) {
+    pub(super) async fn review_lineage(&self, others: &[NodeId], reported: &mut BTreeSet<NodeId>) {
         let state = &self.state;
         let standing = &state.standing;
         self.applied_members().await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_body_store::damage::Unreadable;
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 
 use crate::recovery::local_damage::{CopySource, Outcome};
 use crate::recovery::peer_repair::Repair;

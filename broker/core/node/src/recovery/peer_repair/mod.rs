@@ -17,11 +17,11 @@ mod voters;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::codec::Malformed;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::{Hold, Salvage, Salvaged, Standing};
-use leveret_cluster::{GroupId, METADATA_GROUP};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -45,7 +45,7 @@ pub(crate) struct State {
     /// Wakes the task that exchanges statuses.
     review_due: Notify,
     /// The peers that have announced a leadership which the sessions did not follow.
-    ignored: Mutex<BTreeSet<u64>>,
+    ignored: Mutex<BTreeSet<NodeId>>,
     /// The members of base groups that were held only because the metadata had yet to catch up.
     resumed: Mutex<BTreeSet<(GroupId, MemberId)>>,
     /// Wakes the task that fetches log entries.

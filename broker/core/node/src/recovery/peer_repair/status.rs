@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{Link, Peers};
 use leveret_cluster::raft::rpc::kind;
 use leveret_cluster::repair::message::Report;
@@ -49,7 +50,11 @@ impl Paced {
 
 impl Repair {
     /// Answers a peer's status request.
-    pub(crate) fn answer_status(&self, peer: u64, request: &[u8]) -> Result<Vec<u8>, AnswerError> {
+    pub(crate) fn answer_status(
+        &self,
+        peer: NodeId,
+        request: &[u8],
+    ) -> Result<Vec<u8>, AnswerError> {
         let state = &self.state;
         let (standing, journal) = (&state.standing, self.base.store().journal());
         let reports = || self.groups.rafts().map(|raft| Report::of(&raft)).collect();
@@ -78,7 +83,7 @@ impl Repair {
     pub(crate) async fn exchange_statuses(self: Arc<Self>, peers: Peers) {
         let state = &self.state;
         let standing = &state.standing;
-        let mut asking: LiteMap<u64, Paced> = LiteMap::new();
+        let mut asking: LiteMap<NodeId, Paced> = LiteMap::new();
         let (mut saving, mut was_recovering) = (Paced::default(), false);
         let started = leveret_host::now();
         let (mut voters, mut refused) = (VoterCheck::default(), BTreeSet::new());
@@ -88,7 +93,7 @@ impl Repair {
             self.review_lineage(&others, &mut refused).await;
             self.check_voters(&mut voters).await;
             self.review_groups(&others, &mut was_recovering).await;
-            let interval_for = |peer: u64| match standing.has_heard(peer) {
+            let interval_for = |peer: NodeId| match standing.has_heard(peer) {
                 false if started.age() < CONNECT_PERIOD => CONNECT_POLL_INTERVAL,
                 _ if standing.is_recovering() || started.age() < CONNECT_PERIOD => SHORT_INTERVAL,
                 true if !standing.trusts(peer) => SHORT_INTERVAL,
@@ -135,7 +140,7 @@ impl Repair {
         }
     }
 
-    async fn review_groups(&self, others: &[u64], was_recovering: &mut bool) {
+    async fn review_groups(&self, others: &[NodeId], was_recovering: &mut bool) {
         let standing = &self.state.standing;
         if standing.is_recovering() && !std::mem::replace(was_recovering, true) {
             tracing::warn!(
@@ -151,7 +156,7 @@ impl Repair {
             others.retain(|peer| placed.is_none_or(|placed| placed.replica(*peer).is_some()));
             others
         };
-        let peers: Vec<Vec<u64>> = rafts.iter().map(|raft| holders(raft.group())).collect();
+        let peers: Vec<Vec<NodeId>> = rafts.iter().map(|raft| holders(raft.group())).collect();
         let mut reviews = Vec::new();
         for (raft, peers) in rafts.iter().zip(&peers) {
             reviews.push(standing.review(raft, peers));

@@ -6,29 +6,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{admission_of, node_of};
 use leveret_cluster::repair::message::Report;
 use leveret_cluster::repair::table::{Action, Finding, Logged, Reports, Voters, decide};
 use leveret_cluster::repair::{Hold, Standing};
-use leveret_cluster::{GroupId, METADATA_GROUP, is_durable, is_placed};
+use leveret_cluster::{METADATA_GROUP, is_durable, is_placed};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
 use crate::recovery::peer_repair::Repair;
 
-type Nodes = BTreeSet<u64>;
+type Nodes = BTreeSet<NodeId>;
 
 fn logged_voters(raft: &NodeGroup) -> Nodes {
     raft.membership().voter_ids().map(node_of).collect()
 }
 
 /// Stands for each voter whose replica was deleted before its node was added to the group again.
-const FORMER_VOTER: u64 = u64::MAX;
+const FORMER_VOTER: NodeId = NodeId(u64::MAX);
 
 /// The node that runs `voter`, or [`FORMER_VOTER`] if that node has a later admission. `admission`
 /// returns the admission of a node's current replica.
-fn holder_of(voter: MemberId, admission: impl Fn(u64) -> Option<u16>) -> u64 {
+fn holder_of(voter: MemberId, admission: impl Fn(NodeId) -> Option<u16>) -> NodeId {
     let node = node_of(voter);
     if admission(node) > Some(admission_of(voter)) {
         FORMER_VOTER
@@ -40,7 +40,7 @@ fn holder_of(voter: MemberId, admission: impl Fn(u64) -> Option<u16>) -> u64 {
 /// What is known of a member that the metadata list.
 #[derive(Clone, Default)]
 struct Facts {
-    own: u64,
+    own: NodeId,
     /// The voters according to this node's log.
     logged: Nodes,
     /// The nodes that vote and stay according to the metadata. Every electable log has them.
@@ -52,20 +52,20 @@ struct Facts {
     /// The log is an older copy, or damage may have destroyed its last entries.
     may_lack_entries: bool,
     /// While this node is recovering: the voters according to each peer that has reported.
-    reported: Option<BTreeMap<u64, Nodes>>,
+    reported: Option<BTreeMap<NodeId, Nodes>>,
     /// The peer with the most recent log, if that is more recent than this node's.
-    ahead: Option<u64>,
+    ahead: Option<NodeId>,
     /// The holders of a placed group that have started their replicas. Empty for a base group.
     started: Nodes,
 }
 
 impl Facts {
-    fn gather(own: u64, raft: &NodeGroup, topology: &Topology, standing: &Standing) -> Facts {
+    fn gather(own: NodeId, raft: &NodeGroup, topology: &Topology, standing: &Standing) -> Facts {
         let group = raft.group();
         let members = topology.nodes().filter(|n| n.state == NodeState::Member);
         let is_lost = |node: &NodeInfo| node.state == NodeState::Leaving && !node.up;
         let mut others = topology.holders_of(group);
-        let replica = |id: u64| topology.placed_group(group)?.replica(id);
+        let replica = |id: NodeId| topology.placed_group(group)?.replica(id);
         let holder = |voter| holder_of(voter, |id| Some(replica(id)?.admission));
         let mut started = others.clone();
         started.retain(|id| replica(*id).is_some_and(|replica| replica.started));
@@ -101,7 +101,7 @@ impl Facts {
     }
 
     /// The holder of the most recent log, from which a group continues if it went back.
-    fn heir(&self) -> u64 {
+    fn heir(&self) -> NodeId {
         let ahead = self.ahead.filter(|_| !self.is_only_replica);
         ahead.unwrap_or(self.own)
     }
@@ -265,7 +265,7 @@ impl Repair {
             return false;
         }
         tracing::error!(
-            group,
+            group = group.0,
             queues,
             "the only replica of a group is an older copy or damaged; its queues continue with \
              the messages that can be recovered, and any later ones are lost. Run `leveret ctl \
@@ -281,96 +281,119 @@ mod tests {
 
     use super::*;
 
-    fn facts(logged: &[u64], voters: &[u64]) -> Facts {
+    fn facts(logged: &[NodeId], voters: &[NodeId]) -> Facts {
         Facts {
-            own: 1,
+            own: NodeId(1),
             logged: logged.iter().copied().collect(),
             voters: voters.iter().copied().collect(),
-            others: voters.iter().copied().filter(|id| *id != 1).collect(),
-            is_only_replica: voters == [1],
+            others: voters
+                .iter()
+                .copied()
+                .filter(|id| *id != NodeId(1))
+                .collect(),
+            is_only_replica: voters == [NodeId(1)],
             ..Facts::default()
         }
     }
 
     fn assert_inherits(facts: &Facts, heir: u64) {
-        assert_eq!((facts.action(), facts.heir()), (Action::Inherit, heir));
+        assert_eq!(
+            (facts.action(), facts.heir()),
+            (Action::Inherit, NodeId(heir))
+        );
     }
 
     #[test]
     fn only_a_log_with_all_current_voters_starts_elections() {
-        assert_eq!(facts(&[1], &[1]).action(), Action::Campaign);
-        assert_eq!(facts(&[1, 2, 3, 4], &[1, 2, 3]).action(), Action::Campaign);
-        assert_eq!(facts(&[1], &[1, 2, 3]).action(), Action::Recover);
-        let lagging = facts(&[1, 2, 3], &[1, 2, 4]);
+        assert_eq!(facts(&[NodeId(1)], &[NodeId(1)]).action(), Action::Campaign);
+        assert_eq!(
+            facts(&[1, 2, 3, 4].map(NodeId), &[1, 2, 3].map(NodeId)).action(),
+            Action::Campaign
+        );
+        assert_eq!(
+            facts(&[NodeId(1)], &[1, 2, 3].map(NodeId)).action(),
+            Action::Recover
+        );
+        let lagging = facts(&[1, 2, 3].map(NodeId), &[1, 2, 4].map(NodeId));
         assert_eq!(lagging.action(), Action::Vote);
-        assert_inherits(&facts(&[1, 2, 3], &[1]), 1);
+        assert_inherits(&facts(&[1, 2, 3].map(NodeId), &[NodeId(1)]), 1);
     }
 
     #[test]
     fn only_voter_that_went_back_leaves_the_group_to_the_most_recent_log() {
-        let mut copy = facts(&[1], &[1, 2]);
-        (copy.voters, copy.started) = ([1].into(), [1].into());
-        (copy.may_lack_entries, copy.reported) = (true, Some([(2, [1].into())].into()));
+        let mut copy = facts(&[NodeId(1)], &[1, 2].map(NodeId));
+        (copy.voters, copy.started) = ([1].map(NodeId).into(), [1].map(NodeId).into());
+        (copy.may_lack_entries, copy.reported) =
+            (true, Some([(NodeId(2), [1].map(NodeId).into())].into()));
         assert_inherits(&copy, 1);
-        copy.ahead = Some(2);
+        copy.ahead = Some(NodeId(2));
         assert_eq!(copy.action(), Action::Follow);
-        copy.started.insert(2);
+        copy.started.insert(NodeId(2));
         assert_inherits(&copy, 2);
         // A learner that was promoted can be elected.
-        copy.reported = Some([(2, [1, 2].into())].into());
+        copy.reported = Some([(NodeId(2), [1, 2].map(NodeId).into())].into());
         assert_eq!(copy.action(), Action::Campaign);
     }
 
     #[test]
     fn only_voter_without_a_log_continues_beside_an_empty_learner() {
-        let mut empty = facts(&[], &[1, 2]);
-        (empty.voters, empty.started) = ([1].into(), [1, 2].into());
+        let mut empty = facts(&[], &[1, 2].map(NodeId));
+        (empty.voters, empty.started) = ([1].map(NodeId).into(), [1, 2].map(NodeId).into());
         empty.reported = Some(BTreeMap::new());
         assert_eq!(empty.action(), Action::Follow);
-        empty.reported = Some([(2, Nodes::new())].into());
+        empty.reported = Some([(NodeId(2), Nodes::new())].into());
         assert_inherits(&empty, 1);
     }
 
     #[test]
     fn only_voter_whose_copy_names_a_removed_node_continues_beside_a_learner() {
-        let mut copy = facts(&[1, 2], &[1, 3]);
-        (copy.voters, copy.started) = ([1].into(), [1, 3].into());
+        let mut copy = facts(&[1, 2].map(NodeId), &[1, 3].map(NodeId));
+        (copy.voters, copy.started) = ([1].map(NodeId).into(), [1, 3].map(NodeId).into());
         (copy.may_lack_entries, copy.reported) = (true, Some(BTreeMap::new()));
         assert_eq!(copy.action(), Action::Follow);
-        copy.reported = Some([(3, Nodes::new())].into());
+        copy.reported = Some([(NodeId(3), Nodes::new())].into());
         assert_inherits(&copy, 1);
     }
 
     /// Simulation seed 1025480. Node 2 was removed after the copy, and is being added again.
     #[test]
     fn only_voter_whose_copy_names_an_earlier_replica_of_a_learner_continues() {
-        let admission = |node| Some(if node == 2 { 2 } else { 1 });
+        let admission = |node| Some(if node == NodeId(2) { 2 } else { 1 });
         let holder =
             |node, logged| holder_of(with_admission(member_id(node, 0), logged), admission);
-        let mut copy = facts(&[holder(1, 1), holder(2, 1)], &[1, 2]);
-        (copy.voters, copy.started) = ([1].into(), [1, 2].into());
-        (copy.may_lack_entries, copy.reported) = (true, Some([(2, Nodes::new())].into()));
+        let mut copy = facts(
+            &[holder(NodeId(1), 1), holder(NodeId(2), 1)],
+            &[1, 2].map(NodeId),
+        );
+        (copy.voters, copy.started) = ([1].map(NodeId).into(), [1, 2].map(NodeId).into());
+        (copy.may_lack_entries, copy.reported) = (true, Some([(NodeId(2), Nodes::new())].into()));
         assert_inherits(&copy, 1);
         // The new replica can be elected if it was promoted.
-        copy.reported = Some([(2, [holder(1, 1), holder(2, 2)].into())].into());
-        copy.ahead = Some(2);
+        copy.reported = Some(
+            [(
+                NodeId(2),
+                [holder(NodeId(1), 1), holder(NodeId(2), 2)].into(),
+            )]
+            .into(),
+        );
+        copy.ahead = Some(NodeId(2));
         assert_eq!(copy.action(), Action::Campaign);
     }
 
     #[test]
     fn recovering_member_waits_for_a_current_log_or_for_all_holders() {
-        let mut grown = facts(&[1], &[1, 2, 3]);
-        grown.reported = Some([(2, [1, 2].into())].into());
+        let mut grown = facts(&[NodeId(1)], &[1, 2, 3].map(NodeId));
+        grown.reported = Some([(NodeId(2), [1, 2].map(NodeId).into())].into());
         assert_eq!(grown.action(), Action::Follow);
-        grown.reported = Some([(2, [1, 2, 3].into())].into());
+        grown.reported = Some([(NodeId(2), [1, 2, 3].map(NodeId).into())].into());
         assert_eq!(grown.action(), Action::Vote);
 
         // Node 2 is being added, and may vote already.
-        let mut growing = facts(&[1], &[1, 2]);
-        growing.voters = [1].into();
+        let mut growing = facts(&[NodeId(1)], &[1, 2].map(NodeId));
+        growing.voters = [1].map(NodeId).into();
         growing.reported = Some(BTreeMap::new());
         assert_eq!(growing.action(), Action::Follow);
-        growing.reported = Some([(2, [1].into())].into());
+        growing.reported = Some([(NodeId(2), [1].map(NodeId).into())].into());
         assert_eq!(growing.action(), Action::Campaign);
     }
 }

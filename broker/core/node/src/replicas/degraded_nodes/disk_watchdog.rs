@@ -9,7 +9,7 @@
 //! The same holds if the disk has no space to checkpoint a metadata snapshot: the metadata group
 //! applies nothing until that is written.
 
-use leveret_storage::Location;
+use leveret_bytes::Location;
 
 use crate::replicas::degraded_nodes::DegradedNodes;
 

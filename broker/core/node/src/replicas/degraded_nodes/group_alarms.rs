@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 
 use crate::replicas::degraded_nodes::DegradedNodes;
 
 /// Whether a group has a majority among the nodes that are `up`, but only with an `alarmed` one.
-fn needs_alarmed(voters: &BTreeSet<u64>, up: &BTreeSet<u64>, alarmed: &BTreeSet<u64>) -> bool {
+fn needs_alarmed(
+    voters: &BTreeSet<NodeId>,
+    up: &BTreeSet<NodeId>,
+    alarmed: &BTreeSet<NodeId>,
+) -> bool {
     let reachable = voters & up;
     reachable.len() * 2 > voters.len() && (&reachable - alarmed).len() * 2 <= voters.len()
 }
@@ -19,7 +23,7 @@ impl DegradedNodes {
         if !alarms.is_raised() && alarms.groups.is_empty() {
             return;
         }
-        let mut alarmed: BTreeSet<u64> = alarms.others().iter().map(|(id, ..)| *id).collect();
+        let mut alarmed: BTreeSet<NodeId> = alarms.others().iter().map(|(id, ..)| *id).collect();
         alarmed.extend((alarms.memory() || alarms.disk()).then(|| self.groups.id()));
         let up = self.detector.up_nodes();
         let mut blocked: BTreeSet<GroupId> = {
@@ -40,15 +44,19 @@ mod tests {
 
     #[test]
     fn group_is_blocked_only_if_its_majority_needs_an_alarmed_node() {
-        let blocked = |voters: &[u64], up: &[u64], alarmed: &[u64]| {
-            let set = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied());
+        let blocked = |voters: &[NodeId], up: &[NodeId], alarmed: &[NodeId]| {
+            let set = |ids: &[NodeId]| BTreeSet::from_iter(ids.iter().copied());
             needs_alarmed(&set(voters), &set(up), &set(alarmed))
         };
-        let (three, all): (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3, 4, 5]);
-        assert!(!blocked(three, all, &[3, 4]));
-        assert!(blocked(three, all, &[2, 3]));
-        assert!(blocked(three, &[2, 3, 4, 5], &[3]));
-        assert!(blocked(&[3], all, &[3]));
-        assert!(!blocked(three, &[3, 4, 5], &[3]), "it commits nothing");
+        let (three, all): (&[NodeId], &[NodeId]) =
+            (&[1, 2, 3].map(NodeId), &[1, 2, 3, 4, 5].map(NodeId));
+        assert!(!blocked(three, all, &[3, 4].map(NodeId)));
+        assert!(blocked(three, all, &[2, 3].map(NodeId)));
+        assert!(blocked(three, &[2, 3, 4, 5].map(NodeId), &[NodeId(3)]));
+        assert!(blocked(&[NodeId(3)], all, &[NodeId(3)]));
+        assert!(
+            !blocked(three, &[3, 4, 5].map(NodeId), &[NodeId(3)]),
+            "it commits nothing"
+        );
     }
 }

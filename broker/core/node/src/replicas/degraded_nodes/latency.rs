@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use leveret_bytes::NodeId;
 use leveret_cluster::METADATA_GROUP;
 use leveret_host::Age;
 use leveret_storage::disk::{Disk, HostDisk, small};
@@ -41,12 +42,12 @@ struct Report {
 /// The latest figures of all nodes.
 #[derive(Default)]
 pub(crate) struct Latencies {
-    reports: Mutex<LiteMap<u64, (Instant, Report)>>,
+    reports: Mutex<LiteMap<NodeId, (Instant, Report)>>,
 }
 
 impl Latencies {
     /// Records a `LATENCY` frame. Returns `None` if it is truncated.
-    pub(crate) fn receive(&self, from: u64, body: &[u8]) -> Option<()> {
+    pub(crate) fn receive(&self, from: NodeId, body: &[u8]) -> Option<()> {
         let [sync_us, flags] = decode_words(body)?;
         let slowness = Slowness {
             disk: flags & 1 != 0,
@@ -59,12 +60,12 @@ impl Latencies {
         Some(())
     }
 
-    fn report(&self, node: u64) -> Option<Report> {
+    fn report(&self, node: NodeId) -> Option<Report> {
         let (at, report) = *self.reports.lock().get(&node)?;
         (at.age() < REPORT_TTL).then_some(report)
     }
 
-    pub(super) fn slowness(&self, node: u64) -> Slowness {
+    pub(super) fn slowness(&self, node: NodeId) -> Slowness {
         self.report(node).unwrap_or_default().slowness
     }
 }
@@ -138,7 +139,7 @@ impl LatencyWatch {
 
         // The heartbeat thread measures the round trips, so busy workers do not raise them.
         let timings = degraded.rpc.peers().timings();
-        let round_trip = |id: &u64| Some(micros(timings.nodes.get(id)?.majority_round_trip));
+        let round_trip = |id: &NodeId| Some(micros(timings.nodes.get(id)?.majority_round_trip));
         // A node that is starting or short of CPU delays that thread too.
         let own = timings.nodes.get(&degraded.groups.id());
         let is_calm = degraded.groups.uptime() >= WARM_UP && own.is_some_and(|own| !own.is_busy);

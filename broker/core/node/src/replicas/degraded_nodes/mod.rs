@@ -15,12 +15,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::ticks::{next_tick, on_beat};
-use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, is_durable};
+use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE, is_durable};
 use leveret_host::Age;
 use leveret_stats::NodeCondition;
 use leveret_topology::NodeState;
@@ -185,14 +185,14 @@ impl DegradedNodes {
         if own.is_empty() {
             return;
         }
-        let mut healthy: BTreeSet<u64> = self.detector.up_nodes();
+        let mut healthy: BTreeSet<NodeId> = self.detector.up_nodes();
         healthy.remove(&self.groups.id());
         for (id, ..) in self.base.alarms().others() {
             healthy.remove(&id);
         }
         // The leader and the durability class of each queue group.
         let led = |m: &HostedGroup| Some((m.session.leader()?.node, is_durable(m.group.id())));
-        let mut leaders: Vec<(u64, bool)> = self.groups.all_groups().filter_map(led).collect();
+        let mut leaders: Vec<(NodeId, bool)> = self.groups.all_groups().filter_map(led).collect();
         for raft in own {
             let class = is_durable(raft.group());
             let candidate = |member: MemberId| {
@@ -220,7 +220,7 @@ impl DegradedNodes {
             transferred_at.insert(raft.group(), leveret_host::now());
             leveret_host::spawn(async move {
                 if let Err(error) = raft.transfer_leader(to).await {
-                    tracing::debug!(group = raft.group(), %error, "leadership stays");
+                    tracing::debug!(group = raft.group().0, %error, "leadership stays");
                 }
             });
         }

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_bytes::MemberId;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
@@ -48,11 +47,11 @@ struct ReplicaReport {
 
 /// The latest reports of the peers that have an alarm, by group and node.
 #[derive(Default)]
-pub(crate) struct ReplicaReports(Mutex<LiteMap<(GroupId, u64), ReplicaReport>>);
+pub(crate) struct ReplicaReports(Mutex<LiteMap<(GroupId, NodeId), ReplicaReport>>);
 
 impl ReplicaReports {
     /// Records a `REPLICA` frame. Returns `None` if it is truncated.
-    pub(crate) fn receive(&self, group: GroupId, from: u64, body: &[u8]) -> Option<()> {
+    pub(crate) fn receive(&self, group: GroupId, from: NodeId, body: &[u8]) -> Option<()> {
         let [applied_index, messages, bytes, free_bytes] = decode_words(body)?;
         let report = ReplicaReport {
             applied_index,
@@ -65,13 +64,13 @@ impl ReplicaReports {
     }
 
     /// A peer without a report has only just raised its alarm, so it counts as current.
-    fn applied_index(&self, group: GroupId, node: u64) -> u64 {
+    fn applied_index(&self, group: GroupId, node: NodeId) -> u64 {
         let reports = self.0.lock();
         let report = reports.get(&(group, node));
         report.map_or(u64::MAX, |report| report.applied_index)
     }
 
-    fn take_new(&self, group: GroupId, node: u64) -> Option<ReplicaReport> {
+    fn take_new(&self, group: GroupId, node: NodeId) -> Option<ReplicaReport> {
         let mut reports = self.0.lock();
         let report = reports.get_mut(&(group, node))?;
         std::mem::take(&mut report.is_new).then_some(*report)
@@ -88,7 +87,7 @@ struct PeerAlarm {
 /// The state of pausing between reviews.
 #[derive(Default)]
 pub(super) struct Pausing {
-    alarmed: LiteMap<u64, PeerAlarm>,
+    alarmed: LiteMap<NodeId, PeerAlarm>,
     /// Some group has paused members.
     is_pausing: bool,
     /// Log compactions that must finish before a group resumes a member that still has its alarm.
@@ -153,7 +152,7 @@ impl Pausing {
         &self,
         degraded: &DegradedNodes,
         raft: &NodeGroup,
-        up: &BTreeSet<u64>,
+        up: &BTreeSet<NodeId>,
     ) -> BTreeSet<MemberId> {
         let (group, membership) = (raft.group(), raft.membership());
         // A node that lost its log in a power cut has a new member id, which may not vote yet.
@@ -187,7 +186,7 @@ impl Pausing {
 
 async fn compact_log(raft: &NodeGroup) {
     if let Err(error) = raft.compact_log().await {
-        tracing::debug!(group = raft.group(), %error, "the log stays");
+        tracing::debug!(group = raft.group().0, %error, "the log stays");
     }
 }
 

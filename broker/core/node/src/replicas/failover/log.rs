@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::PeerState;
 
 use crate::replicas::failover::Failover;
@@ -12,14 +13,14 @@ use crate::replicas::failover::Failover;
 pub(crate) struct FailoverLog {
     /// Peers that were lost and have not returned. An unreachable peer may be lost a second time,
     /// when its process exits.
-    lost: BTreeSet<u64>,
+    lost: BTreeSet<NodeId>,
     /// When the first peer of this failover failed, and all of its peers.
-    current: Option<(Instant, BTreeSet<u64>)>,
+    current: Option<(Instant, BTreeSet<NodeId>)>,
 }
 
 impl FailoverLog {
     /// Records that a peer failed at `at`. Returns whether this starts a failover.
-    fn peer_lost(&mut self, node: u64, at: Instant) -> bool {
+    fn peer_lost(&mut self, node: NodeId, at: Instant) -> bool {
         if !self.lost.insert(node) {
             return false;
         }
@@ -30,12 +31,12 @@ impl FailoverLog {
     }
 
     /// Records that a peer is reachable.
-    pub(super) fn peer_returned(&mut self, node: u64) {
+    pub(super) fn peer_returned(&mut self, node: NodeId) {
         self.lost.remove(&node);
     }
 
     /// Ends the failover in progress, and returns its duration and its peers.
-    fn complete(&mut self, now: Instant) -> Option<(Duration, BTreeSet<u64>)> {
+    fn complete(&mut self, now: Instant) -> Option<(Duration, BTreeSet<NodeId>)> {
         let (since, peers) = self.current.take()?;
         Some((now.saturating_duration_since(since), peers))
     }
@@ -43,7 +44,7 @@ impl FailoverLog {
 
 impl Failover {
     /// Warns of an unreachable peer, unless this node exits. No peer answers a removed node.
-    pub(super) fn log_silence(&self, node: u64) {
+    pub(super) fn log_silence(&self, node: NodeId) {
         if self.base.stop().is_exiting() {
             return;
         }
@@ -57,7 +58,7 @@ impl Failover {
     }
 
     /// Logs the end of a peer's process. Only one that it has not planned is a warning.
-    pub(super) fn log_exit(&self, node: u64, is_planned: bool) {
+    pub(super) fn log_exit(&self, node: NodeId, is_planned: bool) {
         let peer = self.rpc.peer_name(node);
         if is_planned {
             tracing::info!(%peer, "node has stopped as planned");
@@ -74,7 +75,7 @@ impl Failover {
     }
 
     /// Logs the start of a failover. Call after the lost peer's leaderships were cleared.
-    pub(super) fn log_failover_start(&self, node: u64, state: PeerState) {
+    pub(super) fn log_failover_start(&self, node: NodeId, state: PeerState) {
         if self.groups.is_shutting_down() {
             return;
         }
@@ -136,9 +137,12 @@ mod tests {
         let (mut log, base) = (FailoverLog::default(), Instant::now());
         let at = |ms| base + Duration::from_millis(ms);
         assert_eq!(log.complete(at(0)), None);
-        assert!(log.peer_lost(2, at(10)));
-        assert!(!log.peer_lost(3, at(50)));
-        let expected = (Duration::from_millis(290), BTreeSet::from([2, 3]));
+        assert!(log.peer_lost(NodeId(2), at(10)));
+        assert!(!log.peer_lost(NodeId(3), at(50)));
+        let expected = (
+            Duration::from_millis(290),
+            BTreeSet::from([2, 3].map(NodeId)),
+        );
         assert_eq!(log.complete(at(300)), Some(expected));
         assert_eq!(log.complete(at(350)), None);
     }
@@ -146,11 +150,11 @@ mod tests {
     #[test]
     fn lost_peer_starts_another_failover_only_after_its_return() {
         let (mut log, now) = (FailoverLog::default(), Instant::now());
-        assert!(log.peer_lost(2, now));
+        assert!(log.peer_lost(NodeId(2), now));
         assert!(log.complete(now).is_some());
-        assert!(!log.peer_lost(2, now));
+        assert!(!log.peer_lost(NodeId(2), now));
         assert_eq!(log.complete(now), None);
-        log.peer_returned(2);
-        assert!(log.peer_lost(2, now));
+        log.peer_returned(NodeId(2));
+        assert!(log.peer_lost(NodeId(2), now));
     }
 }

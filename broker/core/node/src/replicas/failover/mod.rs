@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{PeerEvent, PeerState, Peers};
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_host::Age;
 use leveret_topology::{Command, NodeDown, NodeUp};
@@ -38,13 +40,13 @@ const MARKED_DOWN_REASON: &str =
 /// What the periodic checks have done about the unreachable nodes.
 #[derive(Default)]
 pub(crate) struct LostNodes {
-    since: LiteMap<u64, Instant>,
+    since: LiteMap<NodeId, Instant>,
     /// When `NodeDown` was last proposed for each node.
-    proposed_at: LiteMap<u64, Instant>,
+    proposed_at: LiteMap<NodeId, Instant>,
     /// Nodes whose consumers and unacked messages were released.
-    released: BTreeSet<u64>,
+    released: BTreeSet<NodeId>,
     /// Nodes whose consumers get no deliveries, but keep their messages until their leases expire.
-    suspended: BTreeSet<u64>,
+    suspended: BTreeSet<NodeId>,
 }
 
 /// Carries out the failovers of this node.
@@ -57,7 +59,7 @@ pub struct Failover {
     leases: Arc<Leases>,
     leadership: Arc<Leadership>,
     /// Nodes whose frames were still being processed after they were declared lost.
-    pub(crate) late_peers: Mutex<BTreeSet<u64>>,
+    pub(crate) late_peers: Mutex<BTreeSet<NodeId>>,
     log: Mutex<FailoverLog>,
 }
 
@@ -119,7 +121,7 @@ impl Failover {
     }
 
     /// Stops waiting for a lost node. Metadata changes still wait for it if it may hold a lease.
-    pub(crate) fn handle_peer_lost(&self, node: u64) {
+    pub(crate) fn handle_peer_lost(&self, node: NodeId) {
         if is_given_up(&*self.leases, node) {
             self.groups.proposals().remove_peer(node);
         }
@@ -136,7 +138,7 @@ impl Failover {
     /// Handles the end of a peer's inbound `session` connection. If the peer was already lost, its
     /// late frames may have registered it again. Repeat the cleanup, or metadata changes would wait
     /// for its return and its consumers would keep their messages.
-    pub(crate) fn handle_inbound_closed(&self, node: u64) {
+    pub(crate) fn handle_inbound_closed(&self, node: NodeId) {
         self.rpc.fail_requests_to(node);
         if self.rpc.state(node) != PeerState::Up {
             self.handle_peer_lost(node);
@@ -170,7 +172,7 @@ impl Failover {
     }
 
     /// Releases the consumers and unacked messages of a node's connections.
-    pub(crate) fn release_consumers(&self, node: u64) {
+    pub(crate) fn release_consumers(&self, node: NodeId) {
         let now_ms = self.base.now_ms();
         for hosted in self.groups.all_groups() {
             hosted.group.node_down(node, now_ms);
@@ -259,7 +261,7 @@ impl Failover {
     pub(crate) fn metadata_replaced(&self) {
         for hosted in self.groups.all_groups() {
             // The set of queues may have changed, so the leader starts a new era.
-            if hosted.group.leader_term() > 0 {
+            if hosted.group.leader_term() > LastingTerm(0) {
                 hosted.group.step_down();
             }
         }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::PeerState;
 use leveret_host::Age;
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ impl FailureDetector {
     }
 
     /// This node and the reachable peers to which it has a `session` connection.
-    pub(crate) fn up_nodes(&self) -> BTreeSet<u64> {
+    pub(crate) fn up_nodes(&self) -> BTreeSet<NodeId> {
         let mut up = self.reachable_nodes();
         up.retain(|node| *node == self.groups.id() || self.rpc.link(*node).is_some());
         up
@@ -56,20 +57,20 @@ impl FailureDetector {
 
     /// This node and the reachable peers, including those that are about to reconnect. A new leader
     /// waits for these nodes to reattach their consumers.
-    pub(crate) fn reachable_nodes(&self) -> BTreeSet<u64> {
+    pub(crate) fn reachable_nodes(&self) -> BTreeSet<NodeId> {
         let peers = self.rpc.others().into_iter();
         let up = peers.filter(|node| self.rpc.state(*node) == PeerState::Up);
         up.chain([self.groups.id()]).collect()
     }
 
     /// Whether a peer may be running even if it does not respond: it may be hung or partitioned.
-    pub fn may_be_running(&self, node: u64) -> bool {
+    pub fn may_be_running(&self, node: NodeId) -> bool {
         matches!(self.rpc.state(node), PeerState::Up | PeerState::Silent)
     }
 
     /// Whether a peer's process has exited, which also closed its client connections. A refused
     /// connection counts only after the peer's leases have expired.
-    pub fn has_exited(&self, node: u64) -> bool {
+    pub fn has_exited(&self, node: NodeId) -> bool {
         self.rpc.peers().is_presumed_exited(node)
     }
 
@@ -124,11 +125,11 @@ impl FailureDetector {
     }
 
     /// Whether a peer's reachability report says that it accepts leaderships.
-    pub(crate) fn accepts_leadership(&self, node: u64) -> bool {
+    pub(crate) fn accepts_leadership(&self, node: NodeId) -> bool {
         self.direct_reach(node).contains(&node)
     }
 
-    fn reported_ids(&self, node: u64) -> impl Iterator<Item = u64> {
+    fn reported_ids(&self, node: NodeId) -> impl Iterator<Item = u64> {
         let status = self.rpc.peers().status(node);
         let blob = status.map(|status| status.blob).unwrap_or_default();
         let id = move |at: usize| {
@@ -139,26 +140,26 @@ impl FailureDetector {
     }
 
     /// The nodes that a peer reports as connected, directly or through a relay.
-    pub(crate) fn reach(&self, node: u64) -> BTreeSet<u64> {
+    pub(crate) fn reach(&self, node: NodeId) -> BTreeSet<NodeId> {
         let ids = self.reported_ids(node);
         let connected = ids.filter(|id| id & RECONNECTING != RECONNECTING);
-        connected.map(|id| id & !RELAYED).collect()
+        connected.map(|id| id & !RELAYED).map(NodeId).collect()
     }
 
     /// Like [`Self::reach`], and the nodes to which the peer is reconnecting.
-    pub(crate) fn reach_with_reconnecting(&self, node: u64) -> BTreeSet<u64> {
+    pub(crate) fn reach_with_reconnecting(&self, node: NodeId) -> BTreeSet<NodeId> {
         let ids = self.reported_ids(node);
-        ids.map(|id| id & !RECONNECTING).collect()
+        ids.map(|id| id & !RECONNECTING).map(NodeId).collect()
     }
 
     /// Whether `peer` reports `node` as reachable.
-    pub(crate) fn reaches(&self, peer: u64, node: u64) -> bool {
-        self.reported_ids(peer).any(|id| id & !RELAYED == node)
+    pub(crate) fn reaches(&self, peer: NodeId, node: NodeId) -> bool {
+        self.reported_ids(peer).any(|id| id & !RELAYED == node.0)
     }
 
     /// The nodes that a peer reports as reachable without a relay.
-    pub(crate) fn direct_reach(&self, node: u64) -> BTreeSet<u64> {
+    pub(crate) fn direct_reach(&self, node: NodeId) -> BTreeSet<NodeId> {
         let ids = self.reported_ids(node);
-        ids.filter(|id| id & RELAYED == 0).collect()
+        ids.filter(|id| id & RELAYED == 0).map(NodeId).collect()
     }
 }

@@ -9,6 +9,7 @@
 
 use std::time::{Duration, Instant};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::Peers;
 use litemap::LiteMap;
 
@@ -27,7 +28,7 @@ const HANDSHAKE_ROUND_TRIPS: u32 = 5;
 /// Relay selection state for each unreachable node.
 #[derive(Default)]
 pub(crate) struct RelaySelector {
-    nodes: LiteMap<u64, Unreachable>,
+    nodes: LiteMap<NodeId, Unreachable>,
     /// What a handshake takes on the measured links. It adds to the delay and to the timeout.
     handshake: Duration,
     /// The workers of some reachable node run late.
@@ -45,11 +46,11 @@ impl RelaySelector {
     /// current route.
     fn next_relay(
         &mut self,
-        node: u64,
+        node: NodeId,
         is_up: bool,
-        candidates: impl FnOnce() -> Vec<u64>,
+        candidates: impl FnOnce() -> Vec<NodeId>,
         now: Instant,
-    ) -> Option<u64> {
+    ) -> Option<NodeId> {
         if is_up {
             self.nodes.remove(&node);
             return None;
@@ -89,7 +90,7 @@ impl FailureDetector {
             relays.is_busy = timings.nodes.values().any(|node| node.is_busy);
         }
         for node in peers.nodes() {
-            let leads_there = |relay: &&u64| {
+            let leads_there = |relay: &&NodeId| {
                 let is_near = **relay != self.groups.id() && peers.through(**relay).is_none();
                 is_near && self.direct_reach(**relay).contains(&node)
             };
@@ -121,30 +122,37 @@ mod tests {
             ..RelaySelector::default()
         };
         let begin = Instant::now();
-        let at = |ms| relays.next_relay(5, false, || vec![2], begin + Duration::from_millis(ms));
+        let at = |ms| {
+            relays.next_relay(
+                NodeId(5),
+                false,
+                || vec![NodeId(2)],
+                begin + Duration::from_millis(ms),
+            )
+        };
         let chosen = [0, 700, 2700, 6700].map(at);
-        assert_eq!(chosen, [None, Some(2), None, Some(2)]);
+        assert_eq!(chosen, [None, Some(NodeId(2)), None, Some(NodeId(2))]);
     }
 
     #[test]
     fn relays_are_tried_in_turn_until_node_is_reachable() {
         let mut relays = RelaySelector::default();
         let begin = Instant::now();
-        let mut at = |ms: u64, is_up: bool, candidates: &[u64]| {
+        let mut at = |ms: u64, is_up: bool, candidates: &[NodeId]| {
             let now = begin + Duration::from_millis(ms);
-            relays.next_relay(5, is_up, || candidates.to_vec(), now)
+            relays.next_relay(NodeId(5), is_up, || candidates.to_vec(), now)
         };
-        assert_eq!(at(0, false, &[2, 3]), None);
-        assert_eq!(at(600, false, &[2, 3]), None);
+        assert_eq!(at(0, false, &[2, 3].map(NodeId)), None);
+        assert_eq!(at(600, false, &[2, 3].map(NodeId)), None);
         // No peer reaches it: it hung, and a peer is the first to see it again.
         assert_eq!(at(1000, false, &[]), None);
-        assert_eq!(at(1100, false, &[2]), None);
-        assert_eq!(at(1700, false, &[2, 3]), Some(2));
-        assert_eq!(at(3600, false, &[2, 3]), None);
-        assert_eq!(at(3700, false, &[2, 3]), Some(3));
-        assert_eq!(at(5700, false, &[2, 3]), Some(2));
-        assert_eq!(at(6000, true, &[2, 3]), None);
-        assert_eq!(at(9000, false, &[2, 3]), None);
-        assert_eq!(at(9700, false, &[2, 3]), Some(2));
+        assert_eq!(at(1100, false, &[NodeId(2)]), None);
+        assert_eq!(at(1700, false, &[2, 3].map(NodeId)), Some(NodeId(2)));
+        assert_eq!(at(3600, false, &[2, 3].map(NodeId)), None);
+        assert_eq!(at(3700, false, &[2, 3].map(NodeId)), Some(NodeId(3)));
+        assert_eq!(at(5700, false, &[2, 3].map(NodeId)), Some(NodeId(2)));
+        assert_eq!(at(6000, true, &[2, 3].map(NodeId)), None);
+        assert_eq!(at(9000, false, &[2, 3].map(NodeId)), None);
+        assert_eq!(at(9700, false, &[2, 3].map(NodeId)), Some(NodeId(2)));
     }
 }

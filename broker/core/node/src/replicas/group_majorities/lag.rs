@@ -7,8 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use leveret_bytes::MemberId;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::node_of;
 use leveret_host::Age;
@@ -62,12 +61,12 @@ impl Majorities {
     }
 
     /// Whether a peer has returned so recently that the leaders may not have reported its lag yet.
-    pub(super) fn has_just_returned(&self, node: u64) -> bool {
+    pub(super) fn has_just_returned(&self, node: NodeId) -> bool {
         self.unreachable.has(node)
     }
 
     /// The voters of a group that are reachable, take new entries and are not reported to lag.
-    pub(crate) fn synchronised_voters(&self, group: GroupId) -> BTreeSet<u64> {
+    pub(crate) fn synchronised_voters(&self, group: GroupId) -> BTreeSet<NodeId> {
         let (up, paused) = (
             self.detector.up_nodes(),
             self.base.alarms().pausable_peers(),
@@ -135,12 +134,17 @@ mod tests {
     #[test]
     fn lag_report_expires() {
         let lagging = Recent::<Member>::default();
-        lagging.record((256, MemberId(1)));
-        assert!(lagging.has((256, MemberId(1))) && !lagging.has((257, MemberId(1))));
+        lagging.record((GroupId(256), MemberId(1)));
+        assert!(
+            lagging.has((GroupId(256), MemberId(1))) && !lagging.has((GroupId(257), MemberId(1)))
+        );
         let long_ago = Instant::now().checked_sub(REPORT_TTL).expect("a clock");
-        lagging.0.lock().insert((256, MemberId(1)), long_ago);
-        assert!(!lagging.has((256, MemberId(1))));
-        lagging.record((256, MemberId(2)));
+        lagging
+            .0
+            .lock()
+            .insert((GroupId(256), MemberId(1)), long_ago);
+        assert!(!lagging.has((GroupId(256), MemberId(1))));
+        lagging.record((GroupId(256), MemberId(2)));
         assert_eq!(lagging.0.lock().len(), 1);
     }
 }

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_host::Age;
 use leveret_stats::GroupCondition;
 use leveret_topology::{Name, PlacedGroup, ReplicaState, Topology};
@@ -35,7 +36,7 @@ pub(crate) struct WaitingLog {
     changed_at: Option<Instant>,
 }
 
-fn is_majority(voters: &BTreeSet<u64>, nodes: &BTreeSet<u64>) -> bool {
+fn is_majority(voters: &BTreeSet<NodeId>, nodes: &BTreeSet<NodeId>) -> bool {
     voters.intersection(nodes).count() * 2 > voters.len()
 }
 
@@ -58,7 +59,7 @@ pub struct Majorities {
     waiting: Mutex<BTreeSet<GroupId>>,
     lagging: lag::Recent<lag::Member>,
     /// The peers that were unreachable a moment ago.
-    unreachable: lag::Recent<u64>,
+    unreachable: lag::Recent<NodeId>,
     stopping: stop_verdict::StopProgress,
 }
 
@@ -110,14 +111,14 @@ impl Majorities {
     }
 
     /// The voters of a group that this node cannot reach, if the others are no majority.
-    pub(crate) fn missing_voters(&self, group: GroupId) -> Option<BTreeSet<u64>> {
+    pub(crate) fn missing_voters(&self, group: GroupId) -> Option<BTreeSet<NodeId>> {
         let (voters, up) = (self.holders.voters_of(group), self.detector.up_nodes());
         (!is_majority(&voters, &up)).then(|| &voters - &up)
     }
 
     /// The queue groups that can lack a majority while the metadata group has one. There are none
     /// while all nodes are reachable, so an idle node does no work for each group.
-    fn groups_at_risk(&self, topology: &Topology, up: &BTreeSet<u64>) -> Vec<GroupId> {
+    fn groups_at_risk(&self, topology: &Topology, up: &BTreeSet<NodeId>) -> Vec<GroupId> {
         if !topology.has_placement() || topology.nodes().all(|node| up.contains(&node.id)) {
             return Vec::new();
         }
@@ -151,14 +152,16 @@ impl Majorities {
         }
     }
 
-    fn log_waiting(&self, waiting: &BTreeSet<GroupId>, up: &BTreeSet<u64>) {
+    fn log_waiting(&self, waiting: &BTreeSet<GroupId>, up: &BTreeSet<NodeId>) {
         if waiting.is_empty() {
             return tracing::info!("every group has a majority again");
         }
         let voters = waiting
             .iter()
             .flat_map(|group| self.holders.voters_of(*group));
-        let missing = self.rpc.names_of(&voters.collect::<BTreeSet<u64>>() - up);
+        let missing = self
+            .rpc
+            .names_of(&voters.collect::<BTreeSet<NodeId>>() - up);
         let topology = self.base.topology();
         let queues = || topology.queues().filter(|q| waiting.contains(&q.group));
         let named = queues().take(LOGGED_QUEUES_MAX);
@@ -174,7 +177,7 @@ impl Majorities {
     }
 
     /// The node that serves a queue group; `None` without a leader or a majority.
-    pub(crate) fn leader_id(&self, group: GroupId) -> Option<u64> {
+    pub(crate) fn leader_id(&self, group: GroupId) -> Option<NodeId> {
         let leader = self.groups.session(group)?.leader()?;
         (!self.detector.is_cut_off() && !self.is_waiting(group)).then_some(leader.node)
     }
@@ -201,8 +204,8 @@ impl Majorities {
         queues.into_iter().map(condition).collect()
     }
 
-    fn condition_of(&self, group: GroupId, up: &BTreeSet<u64>) -> GroupCondition {
-        let names = |ids: &BTreeSet<u64>| ids.iter().map(|id| self.rpc.name_of(*id)).collect();
+    fn condition_of(&self, group: GroupId, up: &BTreeSet<NodeId>) -> GroupCondition {
+        let names = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| self.rpc.name_of(*id)).collect();
         let voters = self.holders.voters_of(group);
         let leader = match group {
             METADATA_GROUP => self.groups.proposals().leader().map(|leader| leader.node),
@@ -233,7 +236,7 @@ impl Majorities {
     }
 }
 
-fn nodes_in(placed: &PlacedGroup, state: ReplicaState) -> BTreeSet<u64> {
+fn nodes_in(placed: &PlacedGroup, state: ReplicaState) -> BTreeSet<NodeId> {
     let replicas = placed.replicas.iter();
     let matching = replicas.filter(|(_, replica)| replica.state == state);
     matching.map(|(node, _)| *node).collect()

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_topology::{NodeState, QueueInfo, Topology};
 
 use super::Majorities;
@@ -51,7 +52,7 @@ pub fn name_queues(topology: &Topology, is_selected: impl Fn(&QueueInfo) -> bool
     lines.chain(rest).collect()
 }
 
-fn shortfalls(views: &[GroupView], node: u64, protect: Protect) -> Vec<Shortfall<'_>> {
+fn shortfalls(views: &[GroupView], node: NodeId, protect: Protect) -> Vec<Shortfall<'_>> {
     let is_protected = |view: &&GroupView| match protect {
         Protect::All => true,
         Protect::Replicated => !view.is_unreplicated,
@@ -130,7 +131,7 @@ impl Majorities {
     }
 
     /// Returns `None` if `node` can stop.
-    pub(crate) fn risk(&self, views: &[GroupView], node: u64, protect: Protect) -> Option<Risk> {
+    pub(crate) fn risk(&self, views: &[GroupView], node: NodeId, protect: Protect) -> Option<Risk> {
         if let Some(reason) = self.detector.missing_majority() {
             let groups = None;
             return Some(Risk { reason, groups });

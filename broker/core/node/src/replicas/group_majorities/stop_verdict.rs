@@ -12,6 +12,8 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
+
 use super::Majorities;
 use super::lag::Recent;
 use super::risk::{CHECK_TIMEOUT, Protect, Risk};
@@ -112,7 +114,7 @@ impl Majorities {
     }
 
     /// Whether this node has a majority, and `holds` for every reachable peer.
-    fn all_peers(&self, survey: &Survey, holds: fn(&Survey, u64) -> bool) -> bool {
+    fn all_peers(&self, survey: &Survey, holds: fn(&Survey, NodeId) -> bool) -> bool {
         let mut reachable = self.detector.reachable_nodes().into_iter();
         self.detector.has_majority()
             && reachable.all(|id| id == self.groups.id() || holds(survey, id))

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{generation_of, node_of};
-use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_topology::{NodeInfo, NodeState, ReplicaState, Topology};
 use litemap::LiteMap;
@@ -61,20 +61,20 @@ crate::queries! {
 /// The answers of the last round by node, and each group's mark.
 #[derive(Default)]
 pub(super) struct Survey {
-    answers: BTreeMap<u64, Answer>,
+    answers: BTreeMap<NodeId, Answer>,
     marks: LiteMap<GroupId, (u32, u64)>,
 }
 
 impl Survey {
     /// Whether a node was in `prepare_stop` a moment before the last round.
-    pub(super) fn is_waiting_to_stop(&self, node: u64) -> bool {
+    pub(super) fn is_waiting_to_stop(&self, node: NodeId) -> bool {
         self.answers
             .get(&node)
             .is_some_and(|answer| answer.is_stopping)
     }
 
     /// Whether a node has said in the last round that it stops if its peers do.
-    pub(super) fn is_ready_to_stop(&self, node: u64) -> bool {
+    pub(super) fn is_ready_to_stop(&self, node: NodeId) -> bool {
         self.answers
             .get(&node)
             .is_some_and(|answer| answer.is_ready_to_stop)

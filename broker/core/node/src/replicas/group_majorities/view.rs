@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use litemap::LiteMap;
 
 /// Why a voter does not count towards a majority. An operator is told about the lowest first.
@@ -23,16 +23,16 @@ pub(crate) struct GroupView {
     pub(crate) id: GroupId,
     /// The voters. During a change, the old and the new ones each need a majority (Raft paper,
     /// section 6).
-    pub(crate) configs: Vec<BTreeSet<u64>>,
+    pub(crate) configs: Vec<BTreeSet<NodeId>>,
     /// The nodes that get a vote as soon as they have caught up.
-    pub(super) arriving: BTreeSet<u64>,
+    pub(super) arriving: BTreeSet<NodeId>,
     /// The nodes that may lose their vote at any time.
-    pub(super) departing: BTreeSet<u64>,
-    pub(super) obstacles: LiteMap<u64, Obstacle>,
+    pub(super) departing: BTreeSet<NodeId>,
+    pub(super) obstacles: LiteMap<NodeId, Obstacle>,
     /// The reachable voters that lack committed entries.
-    pub(super) behind: BTreeSet<u64>,
+    pub(super) behind: BTreeSet<NodeId>,
     /// The reachable voters that have lost their log in a power cut.
-    pub(crate) lost_logs: BTreeSet<u64>,
+    pub(crate) lost_logs: BTreeSet<NodeId>,
     /// The number of voters that the group can and should have in this cluster.
     pub(super) wanted: usize,
     /// The group is placed, has no queue, and is not the target of a move.
@@ -46,24 +46,24 @@ pub(super) struct Shortfall<'a> {
     pub(super) group: &'a GroupView,
     pub(super) voters: usize,
     /// The other voters that do not count.
-    pub(super) missing: Vec<(Obstacle, u64)>,
+    pub(super) missing: Vec<(Obstacle, NodeId)>,
     /// The majority needs only replicas that are catching up.
     pub(super) is_transient: bool,
 }
 
 impl GroupView {
-    pub(crate) fn has_voter(&self, node: u64) -> bool {
+    pub(crate) fn has_voter(&self, node: NodeId) -> bool {
         self.configs.iter().any(|voters| voters.contains(&node))
     }
 
     /// The voters that remain when the pending removals are done.
-    fn staying(&self) -> BTreeSet<u64> {
+    fn staying(&self) -> BTreeSet<NodeId> {
         let last = self.configs.last();
         last.map_or_else(BTreeSet::new, |voters| voters - &self.departing)
     }
 
     /// Whether the nodes for which `counts` holds are a majority.
-    pub(crate) fn has_majority(&self, counts: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         let mut configs = self.configs.iter();
         configs.all(|voters| voters.iter().filter(|id| counts(**id)).count() * 2 > voters.len())
     }
@@ -82,7 +82,7 @@ impl GroupView {
     ///
     /// A pending change of the voters can commit just before the node stops, so the voters after
     /// that change need a majority too.
-    pub(super) fn shortfall_without(&self, node: u64) -> Option<Shortfall<'_>> {
+    pub(super) fn shortfall_without(&self, node: NodeId) -> Option<Shortfall<'_>> {
         if self.is_unused || !(self.has_voter(node) || self.arriving.contains(&node)) {
             return None;
         }
@@ -92,7 +92,7 @@ impl GroupView {
         let shortfalls = self.configs.iter().chain(future).filter_map(|voters| {
             let others = || voters.iter().filter(|id| **id != node);
             let missing = others().filter_map(|id| Some((*self.obstacles.get(id)?, *id)));
-            let missing: Vec<(Obstacle, u64)> = missing.collect();
+            let missing: Vec<(Obstacle, NodeId)> = missing.collect();
             let available = others().count() - missing.len();
             let behind = missing.iter().filter(|(why, _)| *why == Obstacle::Behind);
             let is_transient = (available + behind.count()) * 2 > voters.len();
@@ -111,8 +111,8 @@ impl GroupView {
 mod tests {
     use super::*;
 
-    fn group(configs: &[&[u64]]) -> GroupView {
-        let voters = |ids: &&[u64]| ids.iter().copied().collect();
+    fn group(configs: &[&[NodeId]]) -> GroupView {
+        let voters = |ids: &&[NodeId]| ids.iter().copied().collect();
         GroupView {
             configs: configs.iter().map(voters).collect(),
             wanted: 3,
@@ -120,31 +120,35 @@ mod tests {
         }
     }
 
-    fn needed(group: &GroupView) -> Vec<u64> {
-        Vec::from_iter((1..=5).filter(|node| group.shortfall_without(*node).is_some()))
+    fn needed(group: &GroupView) -> Vec<NodeId> {
+        Vec::from_iter(
+            (1..=5)
+                .map(NodeId)
+                .filter(|node| group.shortfall_without(*node).is_some()),
+        )
     }
 
     #[test]
     fn voter_with_an_obstacle_makes_the_others_needed() {
-        let mut three = group(&[&[1, 2, 3]]);
+        let mut three = group(&[&[1, 2, 3].map(NodeId)]);
         assert!(needed(&three).is_empty() && three.is_synchronised());
         for obstacle in [Obstacle::Unreachable, Obstacle::Drained, Obstacle::Behind] {
-            three.obstacles.insert(3, obstacle);
-            assert_eq!(needed(&three), [1, 2]);
-            let is_transient = three.shortfall_without(1).unwrap().is_transient;
+            three.obstacles.insert(NodeId(3), obstacle);
+            assert_eq!(needed(&three), [1, 2].map(NodeId));
+            let is_transient = three.shortfall_without(NodeId(1)).unwrap().is_transient;
             assert_eq!(is_transient, obstacle == Obstacle::Behind);
         }
     }
 
     #[test]
     fn voters_before_and_after_a_change_need_a_majority() {
-        let joint = group(&[&[1, 2], &[1, 2, 3]]);
-        let mut shrinking = group(&[&[1, 2, 3]]);
-        shrinking.departing.insert(3);
-        let mut growing = group(&[&[1]]);
-        growing.arriving.insert(2);
+        let joint = group(&[&[1, 2].map(NodeId), &[1, 2, 3].map(NodeId)]);
+        let mut shrinking = group(&[&[1, 2, 3].map(NodeId)]);
+        shrinking.departing.insert(NodeId(3));
+        let mut growing = group(&[&[NodeId(1)]]);
+        growing.arriving.insert(NodeId(2));
         for changing in [joint, shrinking, growing] {
-            assert_eq!(needed(&changing), [1, 2], "{changing:?}");
+            assert_eq!(needed(&changing), [1, 2].map(NodeId), "{changing:?}");
             assert!(!changing.is_synchronised());
         }
     }

@@ -2,13 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use leveret_bytes::NodeId;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_storage::{Histogram, HistogramCell};
 use parking_lot::Mutex;
 
 #[derive(Default)]
 struct State {
     /// Node and term of the last leader.
-    leader: Option<(u64, u64)>,
+    leader: Option<(NodeId, LastingTerm)>,
     /// Since when no leader is known.
     leaderless_since: Option<Instant>,
     count: u64,
@@ -30,7 +32,7 @@ impl Changes {
     }
 
     /// Records that `node` leads in `term`.
-    pub fn led(&self, node: u64, term: u64, now: Instant) {
+    pub fn led(&self, node: NodeId, term: LastingTerm, now: Instant) {
         let mut state = self.state.lock();
         let leaderless_since = state.leaderless_since.take();
         let before = state.leader.replace((node, term));
@@ -60,17 +62,17 @@ mod tests {
         let at = |base: Instant, ms| base + Duration::from_millis(ms);
         let base = Instant::now();
         // Neither the first leader nor a repeated announcement is a change.
-        changes.led(1, 3, base);
+        changes.led(NodeId(1), LastingTerm(3), base);
         changes.lost(at(base, 10));
-        changes.led(1, 3, at(base, 20));
+        changes.led(NodeId(1), LastingTerm(3), at(base, 20));
         assert_eq!(changes.read().0, 0);
         changes.lost(at(base, 100));
         changes.lost(at(base, 150));
-        changes.led(2, 4, at(base, 300));
+        changes.led(NodeId(2), LastingTerm(4), at(base, 300));
         let (count, pauses) = changes.read();
         assert_eq!((count, pauses.count(), pauses.sum), (1, 1, 200));
         // A leadership transfer has no leaderless period.
-        changes.led(3, 5, at(base, 900));
+        changes.led(NodeId(3), LastingTerm(5), at(base, 900));
         let (count, pauses) = changes.read();
         assert_eq!((count, pauses.count(), pauses.sum), (2, 2, 200));
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeAddress;
@@ -113,7 +114,7 @@ impl Directory {
     /// The members from the metadata, the address book and rosters, with their advertised addresses.
     pub(crate) fn known(&self, topology: &Topology) -> Vec<Peer> {
         let learned = self.learned.lock().clone();
-        let mut peers: BTreeMap<u64, Peer> = self
+        let mut peers: BTreeMap<NodeId, Peer> = self
             .sources
             .known
             .iter()

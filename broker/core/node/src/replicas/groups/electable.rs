@@ -4,8 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_bytes::MemberId;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::types::{LogId, Membership, node_of};
 use leveret_topology::Topology;
 
@@ -17,7 +16,11 @@ pub(crate) type LogEnd = (Option<LogId>, Membership);
 
 /// Whether some voter can win an election (Raft paper, section 5.4.1). `logs` has the nodes that
 /// have answered. Any other node may return with its log, unless it is forgotten and down.
-pub(crate) fn can_elect(topology: &Topology, group: GroupId, logs: &BTreeMap<u64, LogEnd>) -> bool {
+pub(crate) fn can_elect(
+    topology: &Topology,
+    group: GroupId,
+    logs: &BTreeMap<NodeId, LogEnd>,
+) -> bool {
     let holders = topology.holders_of(group);
     let end_of = |id: MemberId| logs.get(&node_of(id)).map(|(last, _)| *last);
     let has_log = |id: MemberId| {
@@ -47,7 +50,7 @@ pub(crate) fn can_elect(topology: &Topology, group: GroupId, logs: &BTreeMap<u64
 #[cfg(test)]
 mod tests {
     use leveret_cluster::MIRRORED_TRANSIENT;
-    use leveret_cluster::raft::types::{LeaderId, member_of};
+    use leveret_cluster::raft::types::{LeaderId, Term, member_of};
     use leveret_topology::{AdmitNode, ChangeNode, Command, NodeDown};
     use openraft::vote::RaftLeaderId;
 
@@ -61,27 +64,35 @@ mod tests {
 
     /// Node 2 of two members is down and forgotten, and node 3 is joining. Each log is given by its
     /// node, its last index and its voters.
-    fn elects(logs: &[(u64, u64, Configs)], epoch_of_first: u16) -> bool {
+    fn elects(logs: &[(NodeId, u64, Configs)], epoch_of_first: u16) -> bool {
         let commands = [
-            node_up(1, epoch_of_first),
-            node_up(2, 0),
+            node_up(NodeId(1), epoch_of_first),
+            node_up(NodeId(2), 0),
             Command::AdmitNode(AdmitNode {
-                node: 3,
+                node: NodeId(3),
                 name: "n3@h".into(),
                 address: "".into(),
                 disk: 3,
             }),
-            Command::NodeDown(NodeDown { node: 2, boot: 1 }),
-            Command::ForgetNode(ChangeNode { node: 2 }),
+            Command::NodeDown(NodeDown {
+                node: NodeId(2),
+                boot: 1,
+            }),
+            Command::ForgetNode(ChangeNode { node: NodeId(2) }),
         ];
         let mut topology = Topology::new();
         for (index, command) in (1..).zip(&commands) {
             command.apply(&mut topology, index).unwrap();
         }
         let logs = logs.iter().map(|(node, index, configs)| {
-            let voters = |nodes: &&[u64]| nodes.iter().map(|id| member_of(0, *id, 0)).collect();
+            let voters = |nodes: &&[u64]| {
+                nodes
+                    .iter()
+                    .map(|id| member_of(0, NodeId(*id), 0))
+                    .collect()
+            };
             let members = Membership::new_with_defaults(configs.iter().map(voters).collect(), []);
-            let last = LogId::new(LeaderId::new(1, MemberId(1)).to_committed(), *index);
+            let last = LogId::new(LeaderId::new(Term(1), MemberId(1)).to_committed(), *index);
             (*node, (Some(last), members))
         });
         can_elect(&topology, MIRRORED_TRANSIENT, &logs.collect())
@@ -89,17 +100,17 @@ mod tests {
 
     #[test]
     fn joining_voter_keeps_a_group_whose_other_half_is_forgotten() {
-        assert!(elects(&[(1, 9, NEW), (3, 9, NEW)], 0));
-        assert!(elects(&[(1, 8, JOINT), (3, 9, NEW)], 0));
-        assert!(elects(&[(1, 9, NEW), (3, 7, OLD)], 0));
-        assert!(elects(&[(1, 8, JOINT)], 0), "node 3 may have more");
+        assert!(elects(&[(NodeId(1), 9, NEW), (NodeId(3), 9, NEW)], 0));
+        assert!(elects(&[(NodeId(1), 8, JOINT), (NodeId(3), 9, NEW)], 0));
+        assert!(elects(&[(NodeId(1), 9, NEW), (NodeId(3), 7, OLD)], 0));
+        assert!(elects(&[(NodeId(1), 8, JOINT)], 0), "node 3 may have more");
     }
 
     #[test]
     fn group_is_lost_if_every_election_needs_a_lost_log() {
-        assert!(!elects(&[(1, 7, OLD), (3, 7, OLD)], 0));
-        assert!(!elects(&[(1, 7, OLD)], 0));
-        assert!(!elects(&[(1, 8, JOINT), (3, 8, JOINT)], 0));
-        assert!(!elects(&[(3, 9, NEW)], 1), "node 1 has lost power");
+        assert!(!elects(&[(NodeId(1), 7, OLD), (NodeId(3), 7, OLD)], 0));
+        assert!(!elects(&[(NodeId(1), 7, OLD)], 0));
+        assert!(!elects(&[(NodeId(1), 8, JOINT), (NodeId(3), 8, JOINT)], 0));
+        assert!(!elects(&[(NodeId(3), 9, NEW)], 1), "node 1 has lost power");
     }
 }

@@ -21,7 +21,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::network::{Network, RaftService};
 use parking_lot::{Mutex, MutexGuard};
@@ -103,7 +103,7 @@ impl Generations {
     pub(crate) fn record_report(
         &self,
         group: GroupId,
-        node: u64,
+        node: NodeId,
         generation: u32,
         report: LogReport,
     ) {

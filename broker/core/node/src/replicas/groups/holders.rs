@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::types::node_of;
-use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::SessionId;
 use leveret_topology::PlacementChange;
@@ -44,18 +45,18 @@ impl Holders {
     }
 
     /// Whether the metadata lists a node as drained.
-    pub(crate) fn is_drained_node(&self, id: u64) -> bool {
+    pub(crate) fn is_drained_node(&self, id: NodeId) -> bool {
         let topology = self.base.topology();
         topology.node(id).is_some_and(|info| info.maintenance)
     }
 
     /// Whether a node must not lead, because it is drained, leaving or queued to join.
-    pub(crate) fn must_not_lead(&self, id: u64) -> bool {
+    pub(crate) fn must_not_lead(&self, id: NodeId) -> bool {
         must_not_lead(&self.base.topology(), id)
     }
 
     /// Whether a node would pass the leadership of `group` on at once.
-    pub(crate) fn must_not_lead_group(&self, group: GroupId, id: u64) -> bool {
+    pub(crate) fn must_not_lead_group(&self, group: GroupId, id: NodeId) -> bool {
         must_not_lead_group(&self.base.topology(), group, id)
     }
 
@@ -70,7 +71,7 @@ impl Holders {
     }
 
     /// The nodes that vote in a group: by its log if this node has one, and else by the table.
-    pub(crate) fn voters_of(&self, group: GroupId) -> BTreeSet<u64> {
+    pub(crate) fn voters_of(&self, group: GroupId) -> BTreeSet<NodeId> {
         if group == METADATA_GROUP {
             return self.groups.voters();
         }
@@ -83,7 +84,7 @@ impl Holders {
                 None => topology.holders_of(group),
             }
         };
-        let logged = logged.filter(|voters: &BTreeSet<u64>| !voters.is_empty());
+        let logged = logged.filter(|voters: &BTreeSet<NodeId>| !voters.is_empty());
         logged.unwrap_or_else(listed)
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_body_store::BodyStore;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_queue::SessionId;
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::{GroupSession, Leader};
@@ -69,7 +69,7 @@ impl HostedGroup {
     }
 
     /// Forgets the group's leader if it is `node`.
-    pub(crate) fn not_led_by(&self, node: u64) {
+    pub(crate) fn not_led_by(&self, node: NodeId) {
         if self.session.clear_leader_on(node) {
             self.changes.lost(leveret_host::now());
         }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use leveret_bytes::GroupId;
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::group::Role;
-use leveret_cluster::raft::types::Payload;
+use leveret_cluster::raft::types::{LastingTerm, Payload};
 use leveret_cluster::timeouts::LEADER_LEASE;
-use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_replication::proposals::entry_head;
 use leveret_replication::session::Leader;
@@ -21,14 +22,14 @@ impl Groups {
         let term = self.leads_metadata.load(Ordering::Acquire);
         (term > 0).then_some(Leader {
             node: self.id(),
-            term,
+            term: LastingTerm(term),
             era: 0,
         })
     }
 
     /// Sets the term in which this node leads the metadata group, or 0. Returns the previous one.
-    pub(crate) fn swap_metadata_term(&self, term: u64) -> u64 {
-        self.leads_metadata.swap(term, Ordering::AcqRel)
+    pub(crate) fn swap_metadata_term(&self, term: LastingTerm) -> LastingTerm {
+        LastingTerm(self.leads_metadata.swap(term.0, Ordering::AcqRel))
     }
 
     /// This node as leader of `group`; `None` if it does not lead it.
@@ -58,12 +59,12 @@ impl Groups {
     }
 
     /// Appends a node's command to the metadata log, if this node leads it in `term`.
-    pub(crate) fn propose_metadata(&self, term: u64, payload: Bytes) {
+    pub(crate) fn propose_metadata(&self, term: LastingTerm, payload: Bytes) {
         let led = self.leads_metadata.load(Ordering::Acquire);
         let (Some(raft), Some(payload)) = (self.metadata.get(), Payload::new(payload)) else {
             return;
         };
-        if led != term || entry_head(payload.encoded()).is_none() {
+        if led != term.0 || entry_head(payload.encoded()).is_none() {
             return;
         }
         // A session resends unapplied commands to the next leader, or when this leader announces
@@ -74,7 +75,14 @@ impl Groups {
                 refused.store(true, Ordering::Release);
             }
         };
-        if raft.propose(term, payload, on_done).is_err() {
+        if raft
+            .propose(
+                leveret_cluster::raft::types::raft_term(term),
+                payload,
+                on_done,
+            )
+            .is_err()
+        {
             self.refused.store(true, Ordering::Release);
         }
     }

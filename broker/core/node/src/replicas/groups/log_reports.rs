@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::is_placed;
 use leveret_cluster::raft::types::{GENERATION_MAX, member_of};
 use leveret_cluster::timeouts::FailureTimeout;
-use leveret_cluster::{GroupId, is_placed};
 use leveret_topology::{FormGroup, NodeInfo, NodeState, PlacedGroup, ReplicaState, Topology};
 use litemap::LiteMap;
 
@@ -36,16 +37,16 @@ pub enum LogReport {
 /// Collects the nodes' reports and decides when a group must be recreated.
 #[derive(Default)]
 pub struct LossReports {
-    reports: BTreeMap<(GroupId, u64), TimedReport>,
+    reports: BTreeMap<(GroupId, NodeId), TimedReport>,
     /// Per group, generation and node, the last report of a missing log.
-    lacked: BTreeMap<(GroupId, u32, u64), Instant>,
+    lacked: BTreeMap<(GroupId, u32, NodeId), Instant>,
     /// Per group, since when a majority has lacked its log.
     since: LiteMap<GroupId, Instant>,
 }
 
 impl LossReports {
     /// Records a node's report about one generation of a group.
-    pub fn record(&mut self, group: GroupId, node: u64, of: (u32, LogReport), now: Instant) {
+    pub fn record(&mut self, group: GroupId, node: NodeId, of: (u32, LogReport), now: Instant) {
         let (generation, report) = of;
         if report == LogReport::Nothing
             && self.lacked.insert((group, generation, node), now).is_none()
@@ -59,7 +60,9 @@ impl LossReports {
 
     /// Whether any node recently reported that it lacks the group's log.
     pub fn any_lost(&self, group: GroupId, now: Instant) -> bool {
-        let mut reports = self.reports.range((group, 0)..=(group, u64::MAX));
+        let mut reports = self
+            .reports
+            .range((group, NodeId(0))..=(group, NodeId::MAX));
         reports.any(|(_, (report, _, at))| {
             *report == LogReport::Nothing && now.saturating_duration_since(*at) < REPORT_TTL
         })
@@ -78,10 +81,10 @@ impl LossReports {
 
     /// The nodes that lacked the log of a generation until it ended. Such a node repeats its report,
     /// so one that stopped long before the others had got the log.
-    pub(crate) fn lost_by(&self, group: GroupId, generation: u32, now: Instant) -> Vec<u64> {
+    pub(crate) fn lost_by(&self, group: GroupId, generation: u32, now: Instant) -> Vec<NodeId> {
         let lacked = self
             .lacked
-            .range((group, generation, 0)..=(group, generation, u64::MAX));
+            .range((group, generation, NodeId(0))..=(group, generation, NodeId::MAX));
         let last = lacked.clone().map(|(_, at)| *at).max();
         let last = last.filter(|at| now.saturating_duration_since(*at) < LOSS_TTL);
         let lost = lacked.filter(|(_, at)| last.is_some_and(|last| last - **at < RECREATE_DELAY));
@@ -171,7 +174,7 @@ pub(super) fn is_gone(node: &NodeInfo) -> bool {
 pub(crate) fn has_lost_majority(
     topology: &Topology,
     placed: &PlacedGroup,
-    lacks_log: impl Fn(u64) -> bool,
+    lacks_log: impl Fn(NodeId) -> bool,
 ) -> bool {
     // Whether each voter is lost, and each member that is being removed.
     let (mut staying, mut removing, mut any_report) = (Vec::new(), Vec::new(), false);
@@ -206,7 +209,7 @@ mod tests {
 
     fn topology(nodes: u64, more: &[Command]) -> Topology {
         let mut topology = Topology::new();
-        let ups = (1..=nodes).map(|node| up(node, 0));
+        let ups = (1..=nodes).map(|node| up(NodeId(node), 0));
         for (index, command) in (1..).zip(ups.chain(more.iter().cloned())) {
             command.apply(&mut topology, index).expect("applied");
         }
@@ -221,10 +224,10 @@ mod tests {
         for tick in 0..=RECREATE_DELAY.as_millis() as u64 / 250 {
             let now = start + Duration::from_millis(tick * 250);
             for node in 1..=nothing {
-                losses.record(GROUP, node, (0, LogReport::Nothing), now);
+                losses.record(GROUP, NodeId(node), (0, LogReport::Nothing), now);
             }
             if led {
-                losses.record(GROUP, nodes, (0, LogReport::Led), now);
+                losses.record(GROUP, NodeId(nodes), (0, LogReport::Led), now);
             }
             let slowly = losses.recreation_due(
                 &topology,
@@ -269,37 +272,40 @@ mod tests {
             Command::NodeDown(NodeDown { node, boot })
         };
         let admit = Command::AdmitNode(AdmitNode {
-            node: 9,
+            node: NodeId(9),
             name: "n9@h".into(),
             address: "".into(),
             disk: 9,
         });
         let formed = |nodes, more: &[Command]| formed(nodes, 1, false, more).is_some();
         // A node whose disk is gone cannot report it. It counts as lost once it is being removed.
-        assert!(!formed(4, &[down(4)]));
-        assert!(formed(4, &[down(4), forget(4)]));
+        assert!(!formed(4, &[down(NodeId(4))]));
+        assert!(formed(4, &[down(NodeId(4)), forget(NodeId(4))]));
         // A removal cannot commit if half of the remaining nodes lack the log.
-        assert!(formed(3, &[forget(3)]));
-        assert!(!formed(4, &[forget(4)]));
+        assert!(formed(3, &[forget(NodeId(3))]));
+        assert!(!formed(4, &[forget(NodeId(4))]));
         // A joining node counts only if it may have voted before it lost its logs.
         assert!(formed(2, std::slice::from_ref(&admit)));
-        assert!(!formed(2, &[admit, up(9, 1)]));
+        assert!(!formed(2, &[admit, up(NodeId(9), 1)]));
     }
 
     #[test]
     fn group_with_a_leader_is_not_recreated_while_half_of_the_members_are_being_forgotten() {
         let changes = [
             Command::AdmitNode(AdmitNode {
-                node: 3,
+                node: NodeId(3),
                 name: "n3@h".into(),
                 address: "".into(),
                 disk: 3,
             }),
-            Command::NodeDown(NodeDown { node: 2, boot: 1 }),
-            Command::ForgetNode(ChangeNode { node: 2 }),
+            Command::NodeDown(NodeDown {
+                node: NodeId(2),
+                boot: 1,
+            }),
+            Command::ForgetNode(ChangeNode { node: NodeId(2) }),
         ];
         let (topology, start) = (topology(2, &changes), Instant::now());
-        let is_recreated = |leader: Option<u64>| {
+        let is_recreated = |leader: Option<NodeId>| {
             let mut reports = LossReports::default();
             [start, start + RECREATE_DELAY].into_iter().any(|now| {
                 if let Some(leader) = leader
@@ -314,19 +320,19 @@ mod tests {
             })
         };
         assert!(is_recreated(None));
-        assert!(!is_recreated(Some(1)), "the remaining member leads");
-        assert!(!is_recreated(Some(3)), "the joining node leads");
+        assert!(!is_recreated(Some(NodeId(1))), "the remaining member leads");
+        assert!(!is_recreated(Some(NodeId(3))), "the joining node leads");
     }
 
     #[test]
     fn loss_outlasts_reports_of_the_next_generation_and_omits_a_node_that_recovered() {
         let (mut reports, start) = (LossReports::default(), Instant::now());
         let end = start + 2 * RECREATE_DELAY;
-        reports.record(512, 1, (0, LogReport::Nothing), start);
-        reports.record(512, 2, (0, LogReport::Nothing), end);
-        reports.record(512, 2, (1, LogReport::Led), end);
-        reports.record(512, 3, (1, LogReport::Nothing), end);
-        assert_eq!(reports.lost_by(512, 0, end), [2]);
-        assert!(reports.lost_by(512, 0, end + LOSS_TTL).is_empty());
+        reports.record(GroupId(512), NodeId(1), (0, LogReport::Nothing), start);
+        reports.record(GroupId(512), NodeId(2), (0, LogReport::Nothing), end);
+        reports.record(GroupId(512), NodeId(2), (1, LogReport::Led), end);
+        reports.record(GroupId(512), NodeId(3), (1, LogReport::Nothing), end);
+        assert_eq!(reports.lost_by(GroupId(512), 0, end), [NodeId(2)]);
+        assert!(reports.lost_by(GroupId(512), 0, end + LOSS_TTL).is_empty());
     }
 }

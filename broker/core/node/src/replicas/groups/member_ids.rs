@@ -1,11 +1,13 @@
 //! Pure functions that say which Raft member a node is in a group, and whether it may lead.
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
+use leveret_cluster::is_durable;
 use leveret_cluster::raft::group::RaftGroup;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::state_machine::ReplicatedState;
-use leveret_cluster::raft::types::{generation_of, lasting_term, member_of, with_admission};
-use leveret_cluster::{GroupId, is_durable};
+use leveret_cluster::raft::types::{
+    LastingTerm, Term, generation_of, lasting_term, member_of, with_admission,
+};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 use openraft::rt::AsyncRuntime;
 
@@ -35,7 +37,7 @@ pub fn lacks_log<R: AsyncRuntime, M: ReplicatedState>(raft: &RaftGroup<R, M>) ->
 }
 
 /// Converts a Raft term to one that is ordered across generations, as sessions and leaders use it.
-pub fn global_term(raft: &NodeGroup, term: u64) -> u64 {
+pub fn global_term(raft: &NodeGroup, term: Term) -> LastingTerm {
     lasting_term(generation_of(raft.member()), term)
 }
 
@@ -48,7 +50,7 @@ pub(crate) fn current_change(topology: &Topology) -> Option<&NodeInfo> {
 /// Whether a node must not lead: it is drained, leaving, or queued to join. A leaving or queued
 /// node may be in only some groups, so as metadata leader it could not see the progress of the
 /// others.
-pub fn must_not_lead(topology: &Topology, node: u64) -> bool {
+pub fn must_not_lead(topology: &Topology, node: NodeId) -> bool {
     topology.node(node).is_some_and(|info| match info.state {
         _ if info.maintenance => true,
         NodeState::Member => false,
@@ -59,7 +61,7 @@ pub fn must_not_lead(topology: &Topology, node: u64) -> bool {
 
 /// Like [`must_not_lead`], but also true if the node's replica of `group` is being removed. Such a
 /// replica transfers the leadership back, and the two transfers can prevent its removal.
-pub(crate) fn must_not_lead_group(topology: &Topology, group: GroupId, node: u64) -> bool {
+pub(crate) fn must_not_lead_group(topology: &Topology, group: GroupId, node: NodeId) -> bool {
     let placed = topology.placed_group(group);
     must_not_lead(topology, node) || placed.is_some_and(|it| it.targets().all(|id| id != node))
 }

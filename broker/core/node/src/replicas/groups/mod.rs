@@ -25,13 +25,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use leveret_body_store::BodyStore;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{member_id, member_of, node_of};
-use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::{
-    GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable, is_placed,
+    METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable, is_placed,
 };
 use leveret_host::Age;
 use leveret_queue::SessionId;
@@ -153,12 +152,12 @@ impl Groups {
 
     /// The ids of the base groups, the durable ones first.
     pub(crate) fn base_ids(groups_per_class: u32) -> impl Iterator<Item = GroupId> {
-        let class = |first| first..first + groups_per_class;
+        let class = |first: GroupId| first.up_to(first.plus(groups_per_class));
         class(MIRRORED_DURABLE).chain(class(MIRRORED_TRANSIENT))
     }
 
     /// This node's id.
-    pub fn id(&self) -> u64 {
+    pub fn id(&self) -> NodeId {
         self.session.node
     }
 
@@ -178,9 +177,9 @@ impl Groups {
         if leveret_cluster::is_placed(group) {
             return self.placed(group);
         }
-        let at = match group.checked_sub(MIRRORED_TRANSIENT) {
+        let at = match group.0.checked_sub(MIRRORED_TRANSIENT.0) {
             Some(at) => at.checked_add(self.groups_per_class)?,
-            None => group.checked_sub(MIRRORED_DURABLE)?,
+            None => group.0.checked_sub(MIRRORED_DURABLE.0)?,
         };
         self.groups.get(at as usize)
     }
@@ -366,12 +365,12 @@ impl Groups {
 
 /// Builds a `NodeUp` command for tests.
 #[cfg(test)]
-pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::Command {
+pub(crate) fn node_up(node: NodeId, epoch: u16) -> leveret_topology::Command {
     leveret_topology::Command::NodeUp(leveret_topology::NodeUp {
         node,
         name: format!("n{node}@h").as_str().into(),
         boot: 1,
-        disk: node,
+        disk: node.0,
         address: "".into(),
         epoch,
         founders: Default::default(),

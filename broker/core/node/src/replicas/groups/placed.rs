@@ -4,16 +4,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_body_store::BodyStore;
-use leveret_cluster::{BASE_GROUPS_MAX, GROUPS_END, GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
+use leveret_bytes::GroupId;
+use leveret_cluster::{BASE_GROUPS_MAX, GROUPS_END, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
 use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
 
 use crate::replicas::groups::{GroupTransport, Groups, HostedGroup};
 
 const _: () = assert!(
-    PLACED_DURABLE.start == MIRRORED_DURABLE + BASE_GROUPS_MAX
-        && PLACED_DURABLE.end == MIRRORED_TRANSIENT
-        && PLACED_TRANSIENT.start == MIRRORED_TRANSIENT + BASE_GROUPS_MAX
-        && PLACED_TRANSIENT.end == GROUPS_END
+    PLACED_DURABLE.start.0 == MIRRORED_DURABLE.plus(BASE_GROUPS_MAX).0
+        && PLACED_DURABLE.end.0 == MIRRORED_TRANSIENT.0
+        && PLACED_TRANSIENT.start.0 == MIRRORED_TRANSIENT.plus(BASE_GROUPS_MAX).0
+        && PLACED_TRANSIENT.end.0 == GROUPS_END.0
 );
 
 /// The handles of one range of ids. A handle is created at its first use and never dropped.
@@ -28,7 +29,7 @@ impl Slots {
     fn new(ids: std::ops::Range<GroupId>) -> Slots {
         Slots {
             first: ids.start,
-            slots: ids.map(|_| OnceLock::new()).collect(),
+            slots: ids.start.up_to(ids.end).map(|_| OnceLock::new()).collect(),
             used: AtomicUsize::new(0),
         }
     }
@@ -69,7 +70,7 @@ impl Groups {
         } else {
             &handles.transient
         };
-        let at = group.checked_sub(slots.first)? as usize;
+        let at = group.0.checked_sub(slots.first.0)? as usize;
         let hosted = slots.slots.get(at)?.get_or_init(|| {
             slots.used.fetch_max(at + 1, Ordering::AcqRel);
             let (bodies, transport) = (&handles.bodies, &handles.transport);

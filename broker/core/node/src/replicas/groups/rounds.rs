@@ -14,7 +14,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::{GroupId, is_durable};
+use leveret_bytes::GroupId;
+use leveret_cluster::is_durable;
 use leveret_replication::leader::{CONCURRENT_FLOWS, Flow};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -191,26 +192,34 @@ impl Groups {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::{NodeId, QueueId};
+
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn flow(queue: u64) -> Flow {
-        Flow { node: 1, queue }
+    fn flow(queue: QueueId) -> Flow {
+        Flow {
+            node: NodeId(1),
+            queue,
+        }
     }
 
     /// Rounds whose commits took 1 ms at first, and take `recent` now.
     fn with_commits(recent: Duration) -> Rounds {
         let rounds = Rounds::default();
-        rounds.ended(256, Some(MS));
-        (0..50).for_each(|_| rounds.ended(256, Some(recent)));
+        rounds.ended(GroupId(256), Some(MS));
+        (0..50).for_each(|_| rounds.ended(GroupId(256), Some(recent)));
         rounds
     }
 
     /// Contended rounds whose group 256 has two flows in flight.
     fn full() -> Rounds {
         let rounds = with_commits(3 * MS);
-        assert!(!rounds.holds(256, flow(1)) && !rounds.holds(256, flow(2)));
+        assert!(
+            !rounds.holds(GroupId(256), flow(QueueId(1)))
+                && !rounds.holds(GroupId(256), flow(QueueId(2)))
+        );
         rounds
     }
 
@@ -228,49 +237,52 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn two_publishers_keep_their_pipelines() {
         let rounds = full();
-        assert!((0..100).all(|at| !rounds.holds(256, flow(1 + at % 2))));
+        assert!((0..100).all(|at| !rounds.holds(GroupId(256), flow(QueueId(1 + at % 2)))));
     }
 
     #[tokio::test(start_paused = true)]
     async fn nothing_is_held_while_commits_do_not_delay_each_other() {
         let rounds = with_commits(MS * 3 / 2);
-        assert!((0..100).all(|queue| !rounds.holds(256, flow(queue))));
+        assert!((0..100).all(|queue| !rounds.holds(GroupId(256), flow(QueueId(queue)))));
         assert_eq!(rounds.state.lock().in_flight.len(), CONCURRENT_FLOWS);
     }
 
     #[tokio::test(start_paused = true)]
     async fn held_groups_propose_together_once_the_previous_round_is_committed() {
         let rounds = full();
-        for group in [257, 256, 257] {
-            assert!(rounds.holds(group, flow(3)));
+        for group in [257, 256, 257].map(GroupId) {
+            assert!(rounds.holds(group, flow(QueueId(3))));
         }
         let commits = async {
-            rounds.ended(256, None);
+            rounds.ended(GroupId(256), None);
             tokio::time::sleep(MS).await;
-            rounds.ended(256, None);
+            rounds.ended(GroupId(256), None);
         };
         let (next, ()) = tokio::join!(round(&rounds, Some(1)), commits);
-        assert_eq!(next, (vec![257, 256], MS));
+        assert_eq!(next, (vec![GroupId(257), GroupId(256)], MS));
     }
 
     #[tokio::test(start_paused = true)]
     async fn group_that_never_commits_delays_the_others_once() {
         let rounds = full();
-        assert!(rounds.holds(257, flow(3)));
-        assert_eq!(round(&rounds, None).await, (vec![257], ROUND_TIMEOUT));
-        assert!(!rounds.holds(257, flow(3)));
+        assert!(rounds.holds(GroupId(257), flow(QueueId(3))));
+        assert_eq!(
+            round(&rounds, None).await,
+            (vec![GroupId(257)], ROUND_TIMEOUT)
+        );
+        assert!(!rounds.holds(GroupId(257), flow(QueueId(3))));
     }
 
     #[tokio::test(start_paused = true)]
     async fn holding_ends_with_the_concurrent_load() {
         let rounds = full();
-        assert!(rounds.holds(257, flow(3)));
+        assert!(rounds.holds(GroupId(257), flow(QueueId(3))));
         round(&rounds, Some(CONCURRENT_FLOWS)).await;
         for _ in 0..BUSY_ROUNDS {
-            rounds.ended(257, None);
-            assert!(rounds.holds(257, flow(3)));
+            rounds.ended(GroupId(257), None);
+            assert!(rounds.holds(GroupId(257), flow(QueueId(3))));
             assert_eq!(round(&rounds, Some(1)).await.1, Duration::ZERO);
         }
-        assert!(!rounds.holds(257, flow(3)));
+        assert!(!rounds.holds(GroupId(257), flow(QueueId(3))));
     }
 }

@@ -1,6 +1,6 @@
 //! Makes this node's sessions and replicas follow the moves in the metadata.
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_replication::{GroupMoves, MovedQueue, SwitchedSession};
 use leveret_topology::{QueueInfo, Topology};
 
@@ -26,7 +26,7 @@ impl Groups {
         let moved = Vec::from_iter(changed.filter_map(|before| {
             let target = topology.queue_by_id(before.id)?.group;
             (target != before.group).then_some(MovedQueue {
-                queue: before.id.0,
+                queue: before.id,
                 source: before.group,
                 target,
             })
@@ -58,8 +58,8 @@ impl Groups {
                 GroupMoves {
                     switches,
                     open: open.map(|open| open.id),
-                    incoming: incoming.map(|id| id.0).collect(),
-                    arrived: history.arrived.iter().map(|id| id.0).collect(),
+                    incoming: incoming.copied().collect(),
+                    arrived: history.arrived.iter().copied().collect(),
                     first_range: history.first_range,
                 },
             ));
@@ -75,7 +75,7 @@ impl Groups {
     }
 
     /// Drops what a deleted queue has left in its earlier groups.
-    pub(crate) fn forget_moved(&self, queue: u64) {
+    pub(crate) fn forget_moved(&self, queue: QueueId) {
         if self.forwarding.has_moved(queue) {
             self.forwarding.forget(queue);
             self.all_groups()

@@ -7,15 +7,17 @@
 
 use sha2::{Digest, Sha256};
 
+use leveret_bytes::NodeId;
+
 use crate::replicas::leadership::Leadership;
 use crate::{Base, Presence};
 
 /// One node's view of which nodes run jobs. Equal values assign all jobs alike.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignment {
-    own: u64,
+    own: NodeId,
     /// Empty if this node serves no clients.
-    available: Vec<u64>,
+    available: Vec<NodeId>,
 }
 
 /// Whether this node may run jobs. `leadership` is `None` on a standalone node.
@@ -33,7 +35,7 @@ impl Assignment {
         if !serves_jobs(base, leadership) {
             return Assignment::default();
         }
-        let own = leadership.map_or(0, |it| it.groups.id());
+        let own = leadership.map_or(NodeId(0), |leadership| leadership.groups.id());
         let available = leadership.map_or_else(|| vec![own], Leadership::available_nodes);
         Assignment { own, available }
     }
@@ -41,7 +43,7 @@ impl Assignment {
     /// Whether this node runs the job that `key` identifies.
     pub fn is_mine(&self, key: &[&str]) -> bool {
         // Part of the protocol between nodes: all builds must compute the same weights.
-        let weight = |node: &&u64| {
+        let weight = |node: &&NodeId| {
             let mut hash = Sha256::new_with_prefix(node.to_le_bytes());
             for part in key {
                 hash.update(part);
@@ -56,11 +58,11 @@ impl Assignment {
 impl Leadership {
     /// The reachable nodes that are not drained or leaving. Nodes that decline leaderships, because
     /// they are starting, stopping or sick, count only if all do.
-    fn available_nodes(&self) -> Vec<u64> {
+    fn available_nodes(&self) -> Vec<NodeId> {
         let up = self.detector.up_nodes();
-        let accepts = |node: &u64| {
+        let accepts = |node: &NodeId| {
             if *node == self.groups.id() {
-                self.reachability_report(&up).contains(node)
+                self.reachability_report(&up).contains(&node.0)
             } else {
                 self.detector.accepts_leadership(*node)
             }
@@ -69,7 +71,7 @@ impl Leadership {
             .iter()
             .copied()
             .filter(|node| !self.holders.must_not_lead(*node));
-        let (accepting, declining): (Vec<u64>, Vec<u64>) = members.partition(accepts);
+        let (accepting, declining): (Vec<NodeId>, Vec<NodeId>) = members.partition(accepts);
         if accepting.is_empty() {
             declining
         } else {
@@ -83,13 +85,13 @@ mod tests {
     use super::*;
 
     /// The node that runs each of 300 jobs. Fails unless exactly one does.
-    fn runners(available: &[u64]) -> Vec<u64> {
+    fn runners(available: &[NodeId]) -> Vec<NodeId> {
         let runner = |job: u32| {
-            let runs = |own: &u64| {
+            let runs = |own: &NodeId| {
                 let (own, available) = (*own, available.to_vec());
                 Assignment { own, available }.is_mine(&["/", &job.to_string()])
             };
-            let runners: Vec<u64> = (1..=3).filter(runs).collect();
+            let runners: Vec<NodeId> = (1..=3).map(NodeId).filter(runs).collect();
             assert_eq!(runners.len(), 1, "job {job}");
             runners[0]
         };
@@ -98,13 +100,13 @@ mod tests {
 
     #[test]
     fn jobs_are_spread_and_only_those_of_a_lost_node_move() {
-        let before = runners(&[1, 2, 3]);
-        for node in 1..=3 {
+        let before = runners(&[1, 2, 3].map(NodeId));
+        for node in (1..=3).map(NodeId) {
             let share = before.iter().filter(|runner| **runner == node).count();
             assert!((70..=130).contains(&share), "node {node} runs {share}");
         }
-        for (before, after) in before.into_iter().zip(runners(&[1, 3])) {
-            assert!(before == after || before == 2);
+        for (before, after) in before.into_iter().zip(runners(&[1, 3].map(NodeId))) {
+            assert!(before == after || before == NodeId(2));
         }
         assert!(!Assignment::default().is_mine(&["/", "job"]));
     }

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::{GroupId, NodeId};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
-use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
+use leveret_cluster::{MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
 use litemap::LiteMap;
 
 use crate::replicas::leadership::placed_plan::{LedGroup, next_handover};
@@ -82,17 +83,17 @@ crate::queries! {
 #[derive(Default)]
 pub(crate) struct TransferHistory {
     /// The last transfer: group, target node and time.
-    last_transfer: Option<(GroupId, u64, Instant)>,
+    last_transfer: Option<(GroupId, NodeId, Instant)>,
     /// Per node that failed a transfer, the end and the length of its backoff.
-    backoffs: LiteMap<u64, (Instant, Duration)>,
+    backoffs: LiteMap<NodeId, (Instant, Duration)>,
     /// A failed transfer that is not logged yet: group, target node and backoff.
-    unreported: Option<(GroupId, u64, Duration)>,
+    unreported: Option<(GroupId, NodeId, Duration)>,
 }
 
 impl TransferHistory {
     /// Records the current leader of a group. Returns `false` if the group's last transfer is still
     /// pending or has just been found to have failed.
-    fn observe_leader(&mut self, group: GroupId, leader: u64, now: Instant) -> bool {
+    fn observe_leader(&mut self, group: GroupId, leader: NodeId, now: Instant) -> bool {
         let Some((_, to, at)) = self.last_transfer.filter(|(handed, ..)| *handed == group) else {
             return true;
         };
@@ -113,7 +114,7 @@ impl TransferHistory {
 
     /// Clears the history of an exited node. It may have completed the transfer, and its next
     /// process starts without backoff.
-    pub(crate) fn forget(&mut self, node: u64) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.last_transfer.take_if(|(_, to, _)| *to == node);
         self.backoffs.remove(&node);
     }
@@ -124,7 +125,7 @@ impl TransferHistory {
         last.is_some_and(|(.., at)| now < at + TAKEOVER_TIMEOUT)
     }
 
-    fn is_backing_off(&self, node: u64, now: Instant) -> bool {
+    fn is_backing_off(&self, node: NodeId, now: Instant) -> bool {
         let until = self.backoffs.get(&node).map(|(until, _)| *until);
         until.is_some_and(|until| now < until)
     }
@@ -153,7 +154,7 @@ impl Leadership {
 
     /// The nodes that may be given a leadership. A node is not eligible if it is drained, is backing
     /// off, or does not directly reach every node that this one reaches.
-    fn eligible_leaders(&self, by_operator: bool) -> BTreeSet<u64> {
+    fn eligible_leaders(&self, by_operator: bool) -> BTreeSet<NodeId> {
         let (up, now) = (self.detector.up_nodes(), leveret_host::now());
         let mut eligible = &up & &self.holders.voters_of(MIRRORED_DURABLE);
         eligible.retain(|node| {
@@ -167,7 +168,7 @@ impl Leadership {
 
     /// Records a group's leader. Returns `false` if this node's last transfer of the group is
     /// pending or has just failed.
-    fn observe_leader(&self, group: GroupId, leader: u64) -> bool {
+    fn observe_leader(&self, group: GroupId, leader: NodeId) -> bool {
         let (is_settled, failed) = {
             let mut transfers = self.transfers.lock();
             let is_settled = transfers.observe_leader(group, leader, leveret_host::now());
@@ -175,7 +176,7 @@ impl Leadership {
         };
         if let Some((group, to, backoff)) = failed {
             tracing::info!(
-                group,
+                group = group.0,
                 peer = %self.rpc.peer_name(to),
                 ?backoff,
                 "a peer did not take over a leadership in time; retrying after the backoff"
@@ -185,7 +186,7 @@ impl Leadership {
     }
 
     /// Starts to transfer a group that this node leads to `node`.
-    pub(super) async fn start_transfer(&self, raft: &Arc<NodeGroup>, node: u64) -> BalanceStep {
+    pub(super) async fn start_transfer(&self, raft: &Arc<NodeGroup>, node: NodeId) -> BalanceStep {
         let member = raft.membership().voter_ids().find(|m| node_of(*m) == node);
         // A transfer to a lagging member would only stall the group.
         let Some(to) = member.filter(|member| raft.is_near(*member)) else {
@@ -206,8 +207,8 @@ impl Leadership {
 
     /// The placed groups that `eligible` nodes lead; `None` during an election or a transfer. A
     /// group without a majority is left out, so that it does not hold up the others.
-    fn led_placed_groups(&self, eligible: &BTreeSet<u64>) -> Option<Vec<LedGroup>> {
-        let groups: Vec<(GroupId, Vec<u64>, bool)> = {
+    fn led_placed_groups(&self, eligible: &BTreeSet<NodeId>) -> Option<Vec<LedGroup>> {
+        let groups: Vec<(GroupId, Vec<NodeId>, bool)> = {
             let topology = self.base.topology();
             let groups = topology.placed_groups();
             let groups = groups.map(|(id, g)| (id, g.voters().collect(), g.is_settled()));
@@ -238,7 +239,7 @@ impl Leadership {
 
     /// Balances the durable placed groups, then the transient ones. All nodes compute the same
     /// transfer, and the group's leader makes it.
-    async fn balance_placed_groups(&self, eligible: &BTreeSet<u64>) -> BalanceStep {
+    async fn balance_placed_groups(&self, eligible: &BTreeSet<NodeId>) -> BalanceStep {
         let led = self.led_placed_groups(eligible);
         let Some(led) = led.filter(|_| !self.transfers.lock().is_pending(leveret_host::now()))
         else {
@@ -261,9 +262,9 @@ impl Leadership {
     }
 
     /// Balances the durable base groups, then the transient ones, then the total.
-    async fn balance_base_groups(&self, eligible: &BTreeSet<u64>) -> BalanceStep {
+    async fn balance_base_groups(&self, eligible: &BTreeSet<NodeId>) -> BalanceStep {
         // The groups that each eligible node leads, per durability class.
-        let none: LiteMap<u64, Vec<Arc<NodeGroup>>> =
+        let none: LiteMap<NodeId, Vec<Arc<NodeGroup>>> =
             eligible.iter().map(|node| (*node, Vec::new())).collect();
         let mut led = [none.clone(), none];
         for hosted in self.groups.base_groups() {
@@ -285,15 +286,15 @@ impl Leadership {
             }
         }
         let [durable, transient] = &led;
-        let of = |kind: &LiteMap<u64, Vec<_>>, node: u64| kind.get(&node).map_or(0, Vec::len);
-        let total = |node: u64| of(durable, node) + of(transient, node);
+        let of = |kind: &LiteMap<NodeId, Vec<_>>, node: NodeId| kind.get(&node).map_or(0, Vec::len);
+        let total = |node: NodeId| of(durable, node) + of(transient, node);
         for (kind, all) in [
             (durable, false),
             (transient, false),
             (durable, true),
             (transient, true),
         ] {
-            let count = |node: u64| if all { total(node) } else { of(kind, node) };
+            let count = |node: NodeId| if all { total(node) } else { of(kind, node) };
             let nodes = || kind.keys().copied();
             // One node transfers at a time: the one with the most groups, and the lowest id among
             // equals.
@@ -377,18 +378,25 @@ mod tests {
         let mut history = TransferHistory::default();
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        history.last_transfer = Some((256, 3, at(0)));
-        assert!(history.observe_leader(257, 1, at(1)));
-        assert!(!history.observe_leader(256, 1, at(1)), "it is on its way");
-        assert!(!history.is_backing_off(3, at(1)));
-        assert!(!history.observe_leader(256, 2, at(3)));
-        assert!(history.observe_leader(256, 2, at(3)));
-        assert!(history.is_backing_off(3, at(12)) && !history.is_backing_off(3, at(13)));
-        history.last_transfer = Some((257, 3, at(20)));
-        assert!(!history.observe_leader(257, 1, at(23)));
-        assert!(history.is_backing_off(3, at(42)) && !history.is_backing_off(3, at(43)));
-        history.last_transfer = Some((257, 3, at(50)));
-        assert!(history.observe_leader(257, 3, at(51)));
+        history.last_transfer = Some((GroupId(256), NodeId(3), at(0)));
+        assert!(history.observe_leader(GroupId(257), NodeId(1), at(1)));
+        assert!(
+            !history.observe_leader(GroupId(256), NodeId(1), at(1)),
+            "it is on its way"
+        );
+        assert!(!history.is_backing_off(NodeId(3), at(1)));
+        assert!(!history.observe_leader(GroupId(256), NodeId(2), at(3)));
+        assert!(history.observe_leader(GroupId(256), NodeId(2), at(3)));
+        assert!(
+            history.is_backing_off(NodeId(3), at(12)) && !history.is_backing_off(NodeId(3), at(13))
+        );
+        history.last_transfer = Some((GroupId(257), NodeId(3), at(20)));
+        assert!(!history.observe_leader(GroupId(257), NodeId(1), at(23)));
+        assert!(
+            history.is_backing_off(NodeId(3), at(42)) && !history.is_backing_off(NodeId(3), at(43))
+        );
+        history.last_transfer = Some((GroupId(257), NodeId(3), at(50)));
+        assert!(history.observe_leader(GroupId(257), NodeId(3), at(51)));
         assert!(history.backoffs.is_empty());
     }
 
@@ -398,12 +406,15 @@ mod tests {
         let mut history = TransferHistory::default();
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        history.last_transfer = Some((256, 3, at(0)));
-        history.observe_leader(256, 1, at(3));
-        history.last_transfer = Some((257, 3, at(4)));
-        history.forget(2);
-        assert!(history.is_backing_off(3, at(4)) && history.last_transfer.is_some());
-        history.forget(3);
-        assert!(history.observe_leader(257, 1, at(7)) && !history.is_backing_off(3, at(7)));
+        history.last_transfer = Some((GroupId(256), NodeId(3), at(0)));
+        history.observe_leader(GroupId(256), NodeId(1), at(3));
+        history.last_transfer = Some((GroupId(257), NodeId(3), at(4)));
+        history.forget(NodeId(2));
+        assert!(history.is_backing_off(NodeId(3), at(4)) && history.last_transfer.is_some());
+        history.forget(NodeId(3));
+        assert!(
+            history.observe_leader(GroupId(257), NodeId(1), at(7))
+                && !history.is_backing_off(NodeId(3), at(7))
+        );
     }
 }

@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_host::Age;
 use litemap::LiteMap;
 use parking_lot::Mutex;
@@ -35,18 +36,18 @@ impl Leadership {
     pub(super) fn forget_choices(&self, all: bool) {
         self.chosen.0.lock().retain(|group, since| {
             let hosted = self.groups.hosted(*group);
-            let leads = hosted.is_some_and(|hosted| hosted.group.leader_term() > 0);
+            let leads = hosted.is_some_and(|hosted| hosted.group.leader_term() > LastingTerm(0));
             !all && (leads || since.age() < ARRIVAL_TIMEOUT)
         });
     }
 
     /// Starts to transfer a group to `node`. Returns `false` if this node does not lead the group,
     /// or if `node` lags or must not lead.
-    pub(crate) async fn transfer_to_chosen(&self, group: GroupId, node: u64) -> bool {
+    pub(crate) async fn transfer_to_chosen(&self, group: GroupId, node: NodeId) -> bool {
         let led = self
             .groups
             .hosted(group)
-            .filter(|hosted| hosted.group.leader_term() > 0);
+            .filter(|hosted| hosted.group.leader_term() > LastingTerm(0));
         let Some(raft) = led.and_then(|hosted| hosted.raft.get()) else {
             return false;
         };

@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{MemberId, NodeId};
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::node_of;
+use leveret_cluster::raft::types::{LastingTerm, node_of};
 use leveret_replication::leader::ReplicatedGroup;
 use parking_lot::Mutex;
 
@@ -45,7 +45,7 @@ pub struct Leadership {
     /// The groups that an operator has transferred to this node.
     pub(crate) chosen: chosen::ChosenGroups,
     /// A peer that reaches more nodes than this one, and since when.
-    better_peer: Mutex<Option<(u64, Instant)>>,
+    better_peer: Mutex<Option<(NodeId, Instant)>>,
     /// When this node last failed to read a message that a follower needs.
     last_read_failure: Mutex<Option<Instant>>,
     /// This node is slow, has an alarm, or has only just recovered.
@@ -97,7 +97,7 @@ impl Leadership {
     /// Chooses the next leader of a group: the reachable, nearly current voter with the least lag.
     /// A node that is starting, stopping or must not lead would pass the group on, so it is the
     /// last choice.
-    pub(crate) fn successor(&self, raft: &NodeGroup, up: &BTreeSet<u64>) -> Option<MemberId> {
+    pub(crate) fn successor(&self, raft: &NodeGroup, up: &BTreeSet<NodeId>) -> Option<MemberId> {
         let can = |member: &MemberId| {
             let node = node_of(*member);
             node != self.groups.id() && up.contains(&node) && raft.is_near(*member)
@@ -127,7 +127,7 @@ impl Leadership {
                 && let Err(error) =
                     handover::transfer(self.groups.hosted(raft.group()), &raft, to).await
             {
-                tracing::debug!(group = raft.group(), %error, "leadership stays");
+                tracing::debug!(group = raft.group().0, %error, "leadership stays");
             }
         }
     }
@@ -147,7 +147,8 @@ impl Leadership {
         let is_awaited = |m: &HostedGroup| {
             let is_proposing = self.groups.rounds_of(m.group.id()).is_holding()
                 || !m.group.no_proposals_in_flight();
-            m.group.leader_term() > 0 && (self.detector.up_nodes().len() > 1 || is_proposing)
+            m.group.leader_term() > LastingTerm(0)
+                && (self.detector.up_nodes().len() > 1 || is_proposing)
         };
         while self.groups.all_groups().any(is_awaited) && leveret_host::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -157,7 +158,7 @@ impl Leadership {
 
     /// Starts elections in the groups that an exited node led, without waiting for its leases to
     /// expire.
-    pub(crate) fn elect_after_exit(&self, node: u64) {
+    pub(crate) fn elect_after_exit(&self, node: NodeId) {
         self.start_elections(node, PeerState::Gone, &self.detector.up_nodes());
         self.transfers.lock().forget(node);
     }
@@ -169,7 +170,7 @@ impl Leadership {
         if !self.groups.are_majority(&alive) {
             return;
         }
-        let is_silent = |node: &u64| peers.state(*node).0 == PeerState::Silent;
+        let is_silent = |node: &NodeId| peers.state(*node).0 == PeerState::Silent;
         for node in peers.nodes().into_iter().filter(is_silent) {
             self.start_elections(node, PeerState::Silent, &alive);
         }
@@ -177,7 +178,7 @@ impl Leadership {
 
     /// Starts an election in each group that the exited or unreachable `node` leads. The `alive`
     /// nodes take turns as candidates.
-    fn start_elections(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
+    fn start_elections(&self, node: NodeId, state: PeerState, alive: &BTreeSet<NodeId>) {
         for raft in self.groups.rafts() {
             let (alive, peers) = (alive.clone(), self.rpc.peers().clone());
             leveret_host::spawn(async move {
@@ -189,13 +190,13 @@ impl Leadership {
         }
     }
 
-    async fn transfer_all_to(self: Arc<Self>, node: u64) {
+    async fn transfer_all_to(self: Arc<Self>, node: NodeId) {
         for raft in self.groups.rafts() {
             let member = raft.membership().voter_ids().find(|m| node_of(*m) == node);
             let member = member.filter(|m| raft.is_near(*m));
             if let (Role::Leading { .. }, Some(to)) = (raft.role(), member) {
                 tracing::debug!(
-                    group = raft.group(),
+                    group = raft.group().0,
                     peer = %self.rpc.peer_name(node),
                     "transferring a leadership to a peer that reaches more nodes"
                 );
@@ -215,7 +216,7 @@ impl Leadership {
             let Some(raft) = hosted.raft.get() else {
                 continue;
             };
-            if hosted.group.leader_term() == 0 || !which(&hosted.group) {
+            if hosted.group.leader_term() == LastingTerm(0) || !which(&hosted.group) {
                 continue;
             }
             if let Some(to) = self.successor(&raft, &up) {

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{PeerState, Peers};
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;
 
@@ -66,7 +68,7 @@ impl Leadership {
         let mut led = self
             .groups
             .all_groups()
-            .filter(|m| m.group.leader_term() > 0);
+            .filter(|m| m.group.leader_term() > LastingTerm(0));
         if led.any(|m| m.group.is_unreadable()) {
             *self.last_read_failure.lock() = Some(leveret_host::now());
             self.transfer_leaderships(ReplicatedGroup::is_unreadable)
@@ -75,7 +77,7 @@ impl Leadership {
     }
 
     /// Advertises to the peers which nodes this node reaches.
-    pub(crate) fn advertise_reachability(&self, up: &BTreeSet<u64>) {
+    pub(crate) fn advertise_reachability(&self, up: &BTreeSet<NodeId>) {
         let ids = self
             .reachability_report(up)
             .into_iter()
@@ -86,29 +88,29 @@ impl Leadership {
     /// Encodes the reachability report. While this node starts, shuts down, is sick or cannot read
     /// all of its messages, it flags its own id as relayed, so that no peer transfers a leadership
     /// to it.
-    pub(crate) fn reachability_report(&self, up: &BTreeSet<u64>) -> Vec<u64> {
+    pub(crate) fn reachability_report(&self, up: &BTreeSet<NodeId>) -> Vec<u64> {
         let unreadable = *self.last_read_failure.lock();
         let reads = unreadable.is_none_or(|last| last.age() >= READ_FAILURE_BACKOFF);
         let is_here = self.groups.is_ready() && !self.groups.is_shutting_down();
         let peers = self.rpc.peers();
-        let is_direct = |node: u64| {
+        let is_direct = |node: NodeId| {
             if node == self.groups.id() {
                 is_here && reads && !self.is_sick.load(Ordering::Acquire)
             } else {
                 peers.through(node).is_none()
             }
         };
-        let id = |node: &u64| {
+        let id = |node: &NodeId| {
             if is_direct(*node) {
-                *node
+                node.0
             } else {
-                node | RELAYED
+                node.0 | RELAYED
             }
         };
         let mut report: Vec<u64> = up.iter().map(id).collect();
         let mut peers = self.rpc.others();
         peers.retain(|node| !up.contains(node) && self.rpc.proven_state(*node) == PeerState::Up);
-        report.extend(peers.iter().map(|node| node | RECONNECTING));
+        report.extend(peers.iter().map(|node| node.0 | RECONNECTING));
         report
     }
 }

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::{GroupId, Location};
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::Link;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::{LastingTerm, Term};
 use leveret_cluster::ticks::next_tick;
 use leveret_cluster::timeouts::LEADER_LEASE;
-use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_replication::leader::LeaderInit;
 use leveret_replication::session::Leader;
 
@@ -23,7 +25,6 @@ use crate::replicas::ids::LinkId;
 use crate::replicas::leadership::POLL_INTERVAL;
 use crate::replicas::peer_clocks::PeerClocks;
 use crate::replicas::rpc::{PeerRpc, encode_epoch, kind};
-use leveret_queue::Location;
 
 /// Poll interval while the last proposals of the previous era are in flight.
 const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -148,7 +149,7 @@ impl Roles {
     pub(crate) async fn follow_role_of(&self, hosted: &HostedGroup, raft: &Arc<NodeGroup>) {
         use openraft_watch::changed;
         let mut roles = raft.watch_role();
-        let mut began = 0;
+        let mut began = Term(0);
         loop {
             let role = raft.role();
             let stepped_down = self.groups.stepped_down.notified();
@@ -173,7 +174,7 @@ impl Roles {
                             || raft.quorum_age().is_some_and(|age| age < LEADER_LEASE))
                         && self.may_begin_era(raft) =>
                 {
-                    if hosted.group.leader_term() > 0 {
+                    if hosted.group.leader_term() > LastingTerm(0) {
                         hosted.group.step_down();
                     }
                     if hosted.group.no_proposals_in_flight() {
@@ -188,7 +189,7 @@ impl Roles {
                     self.handle_group_stopped(raft.group());
                     return tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                _ if hosted.group.leader_term() > 0 => {
+                _ if hosted.group.leader_term() > LastingTerm(0) => {
                     hosted.group.step_down();
                     hosted.not_led_by(self.groups.id());
                 }
@@ -240,7 +241,7 @@ impl Roles {
         }
     }
 
-    fn begin_to_lead(&self, hosted: &HostedGroup, term: u64) {
+    fn begin_to_lead(&self, hosted: &HostedGroup, term: LastingTerm) {
         let id = hosted.group.id();
         let version = || self.base.store.data_version();
         let topology = &self.base.topology;
@@ -256,7 +257,7 @@ impl Roles {
                 formed: known.formed,
                 lives: known.lives,
                 up: known.up,
-                end: Location(self.base.store().journal().end().to_u64()),
+                end: Location(self.base.store().journal().end().0),
                 now_ms: self.base.now_ms(),
             };
             Some(
@@ -266,7 +267,7 @@ impl Roles {
             )
         });
         let Some(leader) = leader else { return };
-        tracing::debug!(group = id, term, era = leader.era, "leading");
+        tracing::debug!(group = id.0, term = term.0, era = leader.era, "leading");
         self.announce(id, leader);
     }
 
@@ -279,8 +280,9 @@ impl Roles {
         loop {
             match raft.role() {
                 Role::Leading { term, .. } => {
+                    let term = global_term(&raft, term);
                     if self.groups.swap_metadata_term(term) != term {
-                        tracing::debug!(group = METADATA_GROUP, term, "leading");
+                        tracing::debug!(group = METADATA_GROUP.0, term = term.0, "leading");
                         let leader = Leader {
                             node: self.groups.id(),
                             term,
@@ -291,7 +293,7 @@ impl Roles {
                 }
                 Role::Stopped => return self.handle_group_stopped(raft.group()),
                 _ => {
-                    if self.groups.swap_metadata_term(0) > 0 {
+                    if self.groups.swap_metadata_term(LastingTerm(0)) > LastingTerm(0) {
                         self.groups.proposals().clear_leader_on(self.groups.id());
                     }
                 }

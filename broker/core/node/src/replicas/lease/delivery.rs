@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_replication::LeasePeriod;
 use litemap::LiteMap;
@@ -20,7 +21,7 @@ pub struct DeliveryLease {
     /// Zero while the lease cannot expire: before the first poll, and on the only voter.
     until_ms: AtomicU64,
     /// Per peer, the send time of the latest poll that it answered.
-    answered: Mutex<LiteMap<u64, u64>>,
+    answered: Mutex<LiteMap<NodeId, u64>>,
 }
 
 impl DeliveryLease {
@@ -35,14 +36,14 @@ impl DeliveryLease {
     pub fn renew(
         &self,
         peers: &Peers<'_>,
-        (node, asked_ms): (u64, u64),
+        (node, asked_ms): (NodeId, u64),
         now_ms: impl FnOnce() -> u64,
         before_restore: impl FnOnce(),
     ) {
         let mut answered = self.answered.lock();
         let last = answered.entry(node).or_default();
         *last = asked_ms.max(*last);
-        let time = |node: &u64| answered.get(node).copied().unwrap_or(0);
+        let time = |node: &NodeId| answered.get(node).copied().unwrap_or(0);
         let mut times: Vec<u64> = peers.voters.iter().map(time).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         let Some(majority_ms) = times.get(times.len() / 2).filter(|ms| **ms > 0) else {
@@ -72,9 +73,9 @@ const BURST_MS: u64 = 20;
 pub(super) struct Periods {
     /// When the node's lease was last restored.
     restored_ms: u64,
-    peers: LiteMap<u64, LeasePeriod>,
+    peers: LiteMap<NodeId, LeasePeriod>,
     /// Per peer, the consecutive answers that came too late to extend its period.
-    gaps: LiteMap<u64, u32>,
+    gaps: LiteMap<NodeId, u32>,
 }
 
 impl Periods {
@@ -84,7 +85,7 @@ impl Periods {
         &mut self,
         lease: &DeliveryLease,
         peers: &Peers<'_>,
-        (node, asked_ms): (u64, u64),
+        (node, asked_ms): (NodeId, u64),
         now_ms: u64,
     ) -> u32 {
         lease.renew(
@@ -109,7 +110,7 @@ impl Periods {
     }
 
     /// The period for the groups that `peer` leads, or with `None` for those that this node leads.
-    pub(super) fn of_leader(&self, lease: &DeliveryLease, peer: Option<u64>) -> LeasePeriod {
+    pub(super) fn of_leader(&self, lease: &DeliveryLease, peer: Option<NodeId>) -> LeasePeriod {
         let until_ms = match lease.until_ms.load(Ordering::Acquire) {
             0 => u64::MAX,
             until_ms => until_ms,
@@ -127,9 +128,9 @@ impl Periods {
 /// The other nodes, as the lease's node sees them.
 pub struct Peers<'a> {
     /// The voters of the metadata group.
-    pub voters: &'a BTreeSet<u64>,
+    pub voters: &'a BTreeSet<NodeId>,
     /// The reachable nodes, without this one.
-    pub reachable: &'a [u64],
+    pub reachable: &'a [NodeId],
 }
 
 #[cfg(test)]
@@ -137,10 +138,10 @@ mod tests {
     use super::*;
 
     /// Node 1 polls at `now_ms`, and `answering` answer at once. Returns the number of restores.
-    fn poll(lease: &DeliveryLease, reachable: &[u64], answering: &[u64], now_ms: u64) -> u32 {
-        let voters = &BTreeSet::from([1, 2, 3]);
+    fn poll(lease: &DeliveryLease, reachable: &[NodeId], answering: &[NodeId], now_ms: u64) -> u32 {
+        let voters = &BTreeSet::from([1, 2, 3].map(NodeId));
         let mut restores = 0;
-        for node in [1].iter().chain(answering) {
+        for node in [NodeId(1)].iter().chain(answering) {
             lease.renew(
                 &Peers { voters, reachable },
                 (*node, now_ms),
@@ -156,7 +157,7 @@ mod tests {
         let lease = DeliveryLease::default();
         assert!(!lease.has_expired(1000));
         for now_ms in (1000..9000).step_by(200) {
-            assert_eq!(poll(&lease, &[2, 3], &[2], now_ms), 0);
+            assert_eq!(poll(&lease, &[2, 3].map(NodeId), &[NodeId(2)], now_ms), 0);
             assert!(!lease.has_expired(now_ms + 200));
         }
     }
@@ -164,8 +165,9 @@ mod tests {
     #[test]
     fn broken_link_to_a_leader_ends_the_period_of_its_groups_only() {
         let (lease, mut periods) = (DeliveryLease::default(), Periods::default());
-        let (voters, reachable) = (&BTreeSet::from([1, 2, 3]), &[2, 3][..]);
-        let mut poll = |answering: &[u64], now_ms| {
+        let voters = &BTreeSet::from([1, 2, 3].map(NodeId));
+        let reachable = &[2, 3].map(NodeId)[..];
+        let mut poll = |answering: &[NodeId], now_ms| {
             for node in answering {
                 periods.renew(
                     &lease,
@@ -174,23 +176,35 @@ mod tests {
                     now_ms,
                 );
             }
-            let of_leaders = [2, 3].map(|peer| periods.of_leader(&lease, Some(peer)));
+            let of_leaders = [2, 3].map(|peer| periods.of_leader(&lease, Some(NodeId(peer))));
             of_leaders.map(|period| (period.since_ms, period.until_ms))
         };
-        assert_eq!(poll(&[1, 2, 3], 1000), [(1000, 1800), (1000, 1800)]);
-        assert_eq!(poll(&[1, 2], 1500), [(1000, 2300), (1000, 1800)]);
-        assert_eq!(poll(&[1, 2, 3], 2000), [(1000, 2800), (2000, 2800)]);
+        assert_eq!(
+            poll(&[1, 2, 3].map(NodeId), 1000),
+            [(1000, 1800), (1000, 1800)]
+        );
+        assert_eq!(
+            poll(&[1, 2].map(NodeId), 1500),
+            [(1000, 2300), (1000, 1800)]
+        );
+        assert_eq!(
+            poll(&[1, 2, 3].map(NodeId), 2000),
+            [(1000, 2800), (2000, 2800)]
+        );
     }
 
     #[test]
     fn expired_lease_is_restored_once_every_reachable_peer_has_answered() {
         let lease = DeliveryLease::default();
-        poll(&lease, &[2, 3], &[2, 3], 1000);
+        poll(&lease, &[2, 3].map(NodeId), &[2, 3].map(NodeId), 1000);
         assert_eq!(poll(&lease, &[], &[], 1500), 0);
         assert!(lease.has_expired(1000 + METADATA_LEASE.as_millis() as u64));
-        assert_eq!(poll(&lease, &[2, 3], &[2], 5000), 0);
+        assert_eq!(poll(&lease, &[2, 3].map(NodeId), &[NodeId(2)], 5000), 0);
         assert!(lease.has_expired(5000));
-        assert_eq!(poll(&lease, &[2, 3], &[2, 3], 5100), 1);
+        assert_eq!(
+            poll(&lease, &[2, 3].map(NodeId), &[2, 3].map(NodeId), 5100),
+            1
+        );
         assert!(!lease.has_expired(5100));
     }
 }

@@ -27,6 +27,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_replication::proposals::Proposals;
@@ -43,37 +44,37 @@ const PENDING_MAX: usize = 64;
 /// A node's view of its peers and of the metadata, as the lease needs it.
 pub(crate) trait ClusterView {
     /// This node's id.
-    fn id(&self) -> u64;
+    fn id(&self) -> NodeId;
 
     /// This node's monotonic clock in milliseconds. It keeps running while the process is paused.
     fn now_ms(&self) -> u64;
 
     /// The ids of all peers.
-    fn others(&self) -> Vec<u64>;
+    fn others(&self) -> Vec<NodeId>;
 
     /// The failure detector's state for a peer. `Gone` must be a proven exit.
-    fn state(&self, node: u64) -> PeerState;
+    fn state(&self, node: NodeId) -> PeerState;
 
     /// The boot number last seen from a peer.
-    fn boot(&self, node: u64) -> Option<u64>;
+    fn boot(&self, node: NodeId) -> Option<u64>;
 
     /// Whether a peer is currently reachable.
-    fn hears(&self, node: u64) -> bool {
+    fn hears(&self, node: NodeId) -> bool {
         self.state(node) == PeerState::Up
     }
 
     /// When this node last answered a peer's poll.
-    fn polled_ms(&self, node: u64) -> Option<u64>;
+    fn polled_ms(&self, node: NodeId) -> Option<u64>;
 
     /// The nodes that may hold a lease although no heartbeat shows it: a peer has just answered
     /// their poll, or they have just been removed.
-    fn other_lease_holders(&self) -> BTreeSet<u64>;
+    fn other_lease_holders(&self) -> BTreeSet<NodeId>;
 
     /// The nodes that a peer reports as reachable.
-    fn reach(&self, node: u64) -> BTreeSet<u64>;
+    fn reach(&self, node: NodeId) -> BTreeSet<NodeId>;
 
     /// The voters of the metadata group.
-    fn voters(&self) -> BTreeSet<u64>;
+    fn voters(&self) -> BTreeSet<NodeId>;
 
     /// Milliseconds since this node sent the last heartbeat that a majority acknowledged. `None`
     /// unless it leads the metadata group with a valid leader lease.
@@ -97,7 +98,7 @@ pub(crate) struct PollResponse {
 
 impl PollResponse {
     /// Builds this node's response to `from`. From now on, metadata changes wait for `from`.
-    pub fn to(from: u64, view: &impl ClusterView) -> PollResponse {
+    pub fn to(from: NodeId, view: &impl ClusterView) -> PollResponse {
         view.proposals().peer_applied(from, 0);
         PollResponse {
             index: view.index().load(Ordering::Acquire),
@@ -117,7 +118,7 @@ pub(crate) struct PollRound {
 /// The index that a peer reported, and when it was polled.
 #[derive(Clone, Copy)]
 struct Progress {
-    node: u64,
+    node: NodeId,
     asked_ms: u64,
     index: u64,
 }
@@ -125,9 +126,9 @@ struct Progress {
 #[derive(Default)]
 struct Inner {
     /// Per peer, the send time of the latest poll that it answered.
-    answered: LiteMap<u64, u64>,
+    answered: LiteMap<NodeId, u64>,
     /// Per peer, the send time of the latest poll whose reported index is applied here.
-    reached: LiteMap<u64, u64>,
+    reached: LiteMap<NodeId, u64>,
     /// Responses whose index is not applied here yet.
     ahead: VecDeque<Progress>,
     /// Poll time and index of the metadata leader's responses that are not applied here yet.
@@ -157,17 +158,17 @@ impl MetadataLease {
     /// Whether metadata changes on all reachable peers (`up`) wait for this node: the lease is
     /// valid, or each has answered a poll sent after it expired. Only then may the leader's next
     /// response restore the lease.
-    fn is_waited_for(&self, up: &[u64], now_ms: u64) -> bool {
+    fn is_waited_for(&self, up: &[NodeId], now_ms: u64) -> bool {
         let until_ms = self.until_ms.load(Ordering::Acquire);
         let inner = self.inner.lock();
-        let since = |node: &u64| inner.answered.get(node).is_some_and(|ms| *ms >= until_ms);
+        let since = |node: &NodeId| inner.answered.get(node).is_some_and(|ms| *ms >= until_ms);
         now_ms < until_ms || up.iter().all(since)
     }
 
     /// Records a peer's response. Responses from a majority renew a lease that is still valid.
     fn record_progress(
         &self,
-        (own, voters): (u64, &BTreeSet<u64>),
+        (own, voters): (NodeId, &BTreeSet<NodeId>),
         progress: Progress,
         applied: u64,
         now_ms: u64,
@@ -208,7 +209,7 @@ impl MetadataLease {
     }
 
     /// Starts a round of polling. The caller must send the poll to the returned peers.
-    pub fn start_poll(&self, view: &impl ClusterView) -> (PollRound, Vec<u64>) {
+    pub fn start_poll(&self, view: &impl ClusterView) -> (PollRound, Vec<NodeId>) {
         let asked_ms = view.now_ms();
         let mut up = view.others();
         up.retain(|node| view.hears(*node));
@@ -232,7 +233,7 @@ impl MetadataLease {
         &self,
         view: &impl ClusterView,
         round: PollRound,
-        node: u64,
+        node: NodeId,
         response: PollResponse,
     ) {
         let PollRound {
@@ -324,11 +325,11 @@ impl MetadataLease {
 /// The latest time that a majority of `voters` has reached in `peer_ms`, or `None` without voters.
 /// This node, `own`, counts with `own_ms`.
 fn majority_time(
-    peer_ms: &LiteMap<u64, u64>,
-    (own, voters): (u64, &BTreeSet<u64>),
+    peer_ms: &LiteMap<NodeId, u64>,
+    (own, voters): (NodeId, &BTreeSet<NodeId>),
     own_ms: u64,
 ) -> Option<u64> {
-    let time = |voter: &u64| {
+    let time = |voter: &NodeId| {
         if *voter == own {
             own_ms
         } else {
@@ -341,44 +342,44 @@ fn majority_time(
 }
 
 /// The nodes that this node cannot reach but a reachable peer can. They may still hold a lease.
-pub(crate) fn reachable_only_by_peers(view: &impl ClusterView) -> BTreeSet<u64> {
+pub(crate) fn reachable_only_by_peers(view: &impl ClusterView) -> BTreeSet<NodeId> {
     let others = view.others().into_iter();
-    let (up, away): (Vec<u64>, Vec<u64>) = others.partition(|node| view.hears(*node));
-    let heard = |node: &u64| up.iter().any(|other| view.reach(*other).contains(node));
+    let (up, away): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| view.hears(*node));
+    let heard = |node: &NodeId| up.iter().any(|other| view.reach(*other).contains(node));
     away.into_iter().filter(heard).collect()
 }
 
 /// Whether `node` is unreachable from here but reachable from a peer. Metadata changes still wait
 /// for it, and it is not marked down.
-pub(crate) fn is_reachable_only_by_peers(view: &impl ClusterView, node: u64) -> bool {
+pub(crate) fn is_reachable_only_by_peers(view: &impl ClusterView, node: NodeId) -> bool {
     reachable_only_by_peers(view).contains(&node)
 }
 
 /// Whether `node` has just polled this node, which has yet to mark it as reachable again. It can
 /// regain its lease with the response.
-fn is_returning(view: &impl ClusterView, node: u64) -> bool {
+fn is_returning(view: &impl ClusterView, node: NodeId) -> bool {
     let is_recent = |ms| view.now_ms() < ms + METADATA_LEASE.as_millis() as u64;
     view.state(node) == PeerState::Silent && view.polled_ms(node).is_some_and(is_recent)
 }
 
 /// Whether this node and the `reachable` peers are not a majority of the voters. The other nodes
 /// may then renew each other's leases.
-fn is_in_minority(view: &impl ClusterView, reachable: &[u64]) -> bool {
+fn is_in_minority(view: &impl ClusterView, reachable: &[NodeId]) -> bool {
     let voters = view.voters();
-    let is_here = |voter: &&u64| **voter == view.id() || reachable.contains(voter);
+    let is_here = |voter: &&NodeId| **voter == view.id() || reachable.contains(voter);
     !voters.is_empty() && voters.iter().filter(is_here).count() * 2 <= voters.len()
 }
 
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
 /// left to [`AppliedHistory`]. One that is up again by now may already hold a new lease.
-pub(crate) fn is_given_up(view: &impl ClusterView, node: u64) -> bool {
+pub(crate) fn is_given_up(view: &impl ClusterView, node: NodeId) -> bool {
     !matches!(view.state(node), PeerState::Silent | PeerState::Up)
         && !is_reachable_only_by_peers(view, node)
         && !view.other_lease_holders().contains(&node)
 }
 
 /// A peer's boot number and the nodes that it reports as reachable.
-type Reach = (Option<u64>, BTreeSet<u64>);
+type Reach = (Option<u64>, BTreeSet<NodeId>);
 
 /// History of the index applied on all reachable nodes. It determines when metadata changes may
 /// stop waiting for an unreachable node.
@@ -386,10 +387,10 @@ type Reach = (Option<u64>, BTreeSet<u64>);
 pub(crate) struct AppliedHistory {
     applied: VecDeque<(u64, u64)>,
     /// The last report of each reachable peer.
-    reach: LiteMap<u64, Reach>,
+    reach: LiteMap<NodeId, Reach>,
     /// Per node, when a process that reached it exited, or could have exited unnoticed because this
     /// node was in a minority. Its last response may keep the lease valid for `METADATA_LEASE`.
-    left: LiteMap<u64, u64>,
+    left: LiteMap<NodeId, u64>,
     /// While this node is in a minority, the index that had propagated when it lost the majority.
     /// This node assumes no later index for an unreachable node.
     frozen_index: Option<u64>,
@@ -398,7 +399,7 @@ pub(crate) struct AppliedHistory {
 impl AppliedHistory {
     /// The unreachable nodes that were reachable from a process which exited within the last
     /// `METADATA_LEASE`.
-    fn left(&mut self, view: &impl ClusterView, now_ms: u64) -> Vec<u64> {
+    fn left(&mut self, view: &impl ClusterView, now_ms: u64) -> Vec<NodeId> {
         let others = view.others();
         let heard = others.iter().copied().filter(|node| view.hears(*node));
         let reach = heard.map(|node| (node, (view.boot(node), view.reach(node))));
@@ -411,7 +412,7 @@ impl AppliedHistory {
         let lease_ms = METADATA_LEASE.as_millis() as u64;
         self.left
             .retain(|_, since_ms| now_ms <= *since_ms + lease_ms);
-        let may_route = |node: &u64| {
+        let may_route = |node: &NodeId| {
             let is_out = matches!(view.state(*node), PeerState::Up | PeerState::Gone);
             !is_out && self.left.contains_key(node)
         };
@@ -422,12 +423,12 @@ impl AppliedHistory {
     /// an index for `METADATA_LEASE`, the others have it too or have lost their lease. In a
     /// minority, the index does not advance. Call frequently.
     pub fn advance(&mut self, view: &impl ClusterView) {
-        let applied_without = |nodes: &BTreeSet<u64>| {
+        let applied_without = |nodes: &BTreeSet<NodeId>| {
             let applied_here = view.index().load(Ordering::Acquire);
             view.proposals().applied_without(nodes).min(applied_here)
         };
         // A peer that times out during this call is handled by the next call.
-        let (reachable, away): (Vec<u64>, Vec<u64>) =
+        let (reachable, away): (Vec<NodeId>, Vec<NodeId>) =
             view.others().iter().partition(|node| view.hears(**node));
         self.frozen_index = is_in_minority(view, &reachable).then(|| {
             self.frozen_index
@@ -440,7 +441,7 @@ impl AppliedHistory {
         // Register even a peer that was given up: when a partition heals, this node can apply
         // a command before the failure detector reports that peer.
         if let Some(index) = self.frozen_index {
-            let has_timed_out = |node: &u64| view.state(*node) == PeerState::Silent;
+            let has_timed_out = |node: &NodeId| view.state(*node) == PeerState::Silent;
             for node in away.iter().copied().filter(has_timed_out) {
                 self.left.insert(node, now_ms);
                 nodes.insert(node);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::{LEADER_LEASE, METADATA_LEASE};
@@ -67,18 +68,18 @@ impl Leases {
     }
 
     /// The latest period of the delivery lease for the groups that `leader` leads.
-    pub(crate) fn delivery_period(&self, leader: u64) -> LeasePeriod {
+    pub(crate) fn delivery_period(&self, leader: NodeId) -> LeasePeriod {
         let peer = (leader != self.groups.id()).then_some(leader);
         self.periods.lock().of_leader(&self.delivery_lease, peer)
     }
 
     /// Whether a peer's delivery lease for the groups that this node leads may be valid.
-    pub(crate) fn has_granted_lease(&self, node: u64) -> bool {
+    pub(crate) fn has_granted_lease(&self, node: NodeId) -> bool {
         self.hears(node) || is_returning(self, node)
     }
 
     /// Whether a peer's delivery lease for the groups of any leader may be valid.
-    pub(crate) fn may_hold_lease(&self, node: u64) -> bool {
+    pub(crate) fn may_hold_lease(&self, node: NodeId) -> bool {
         self.has_granted_lease(node)
             || self.state(node) != PeerState::Gone && is_reachable_only_by_peers(self, node)
     }
@@ -112,7 +113,7 @@ impl Leases {
 
     /// Encodes the response to a lease poll: `index u64, leads u8, memory u8, disk u8`. The last
     /// two are this node's alarms, which a peer clears while it cannot reach this node.
-    pub(crate) fn encode_lease_response(&self, from: u64) -> Vec<u8> {
+    pub(crate) fn encode_lease_response(&self, from: NodeId) -> Vec<u8> {
         self.record_poll(from);
         let response = PollResponse::to(from, self);
         let mut out = response.index.to_le_bytes().to_vec();
@@ -127,9 +128,9 @@ impl Leases {
     ///
     /// A node that has just returned learns in the same way of removed nodes that may still hold a
     /// lease. If it has restarted, it has no other way to know them.
-    fn record_poll(&self, from: u64) {
+    fn record_poll(&self, from: NodeId) {
         let has_returned = self.polls.lock().record(from, self.base.now_ms());
-        let report = |to: u64, node: u64| {
+        let report = |to: NodeId, node: NodeId| {
             self.rpc
                 .push_urgently(to, kind::POLLED, node.to_le_bytes().to_vec());
         };
@@ -148,14 +149,14 @@ impl Leases {
     }
 
     /// Makes metadata changes wait for `node`, whose poll a peer has answered.
-    pub(crate) fn record_reported_poll(&self, node: u64) {
+    pub(crate) fn record_reported_poll(&self, node: NodeId) {
         self.polls.lock().record_report(node, self.base.now_ms());
         self.proposals().peer_applied(node, 0);
     }
 
     /// Keeps metadata changes waiting for a removed `node`, if they already wait for it. Peers may
     /// have renewed its lease while this node was cut off. Call before `node` leaves the peer list.
-    pub(crate) fn record_removal(&self, node: u64) {
+    pub(crate) fn record_removal(&self, node: NodeId) {
         if self.proposals().waits_for(node) {
             self.polls.lock().record_removal(node, self.base.now_ms());
         }
@@ -178,7 +179,7 @@ impl Leases {
         }
     }
 
-    fn renew_delivery_lease(&self, peer: u64, asked_ms: u64) {
+    fn renew_delivery_lease(&self, peer: NodeId, asked_ms: u64) {
         debug_assert!(
             asked_ms <= self.base.now_ms(),
             "the delivery lease counts from {asked_ms} ms, which is in the future"
@@ -210,7 +211,7 @@ impl Leases {
         }
     }
 
-    fn handle_lease_response(self: &Arc<Self>, node: u64, round: PollRound, answer: &[u8]) {
+    fn handle_lease_response(self: &Arc<Self>, node: NodeId, round: PollRound, answer: &[u8]) {
         let Some((index, [leads, memory, disk])) = answer.split_first_chunk::<8>() else {
             return;
         };
@@ -233,7 +234,7 @@ impl Leases {
 }
 
 impl ClusterView for Leases {
-    fn id(&self) -> u64 {
+    fn id(&self) -> NodeId {
         self.groups.id()
     }
 
@@ -241,32 +242,32 @@ impl ClusterView for Leases {
         self.base.now_ms()
     }
 
-    fn others(&self) -> Vec<u64> {
+    fn others(&self) -> Vec<NodeId> {
         self.rpc.others()
     }
 
-    fn state(&self, node: u64) -> PeerState {
+    fn state(&self, node: NodeId) -> PeerState {
         self.rpc.proven_state(node)
     }
 
-    fn boot(&self, node: u64) -> Option<u64> {
+    fn boot(&self, node: NodeId) -> Option<u64> {
         Some(self.rpc.peers().state(node).1?.boot)
     }
 
-    fn polled_ms(&self, node: u64) -> Option<u64> {
+    fn polled_ms(&self, node: NodeId) -> Option<u64> {
         self.polls.lock().last_ms(node)
     }
 
-    fn other_lease_holders(&self) -> BTreeSet<u64> {
+    fn other_lease_holders(&self) -> BTreeSet<NodeId> {
         let members = self.others();
         self.polls.lock().holders(&members, self.base.now_ms())
     }
 
-    fn reach(&self, node: u64) -> BTreeSet<u64> {
+    fn reach(&self, node: NodeId) -> BTreeSet<NodeId> {
         self.detector.reach_with_reconnecting(node)
     }
 
-    fn voters(&self) -> BTreeSet<u64> {
+    fn voters(&self) -> BTreeSet<NodeId> {
         self.groups.voters()
     }
 

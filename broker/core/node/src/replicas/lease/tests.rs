@@ -9,12 +9,12 @@ use leveret_replication::session::Leader;
 
 const LEASE_MS: u64 = METADATA_LEASE.as_millis() as u64;
 
-fn voters() -> BTreeSet<u64> {
-    BTreeSet::from([1, 2, 3])
+fn voters() -> BTreeSet<NodeId> {
+    BTreeSet::from([1, 2, 3].map(NodeId))
 }
 
 /// A response with the index that the local metadata has.
-fn progress(node: u64, asked_ms: u64) -> Progress {
+fn progress(node: NodeId, asked_ms: u64) -> Progress {
     let index = 7;
     Progress {
         node,
@@ -27,33 +27,36 @@ fn progress(node: u64, asked_ms: u64) -> Progress {
 fn majority_renews_lease_but_only_leader_restores_it() {
     let (lease, applied) = (MetadataLease::default(), AtomicU64::new(7));
     let voters = voters();
-    let me = (1, &voters);
-    lease.record_progress(me, progress(2, 10_000), 7, 10_001);
+    let me = (NodeId(1), &voters);
+    lease.record_progress(me, progress(NodeId(2), 10_000), 7, 10_001);
     assert!(!lease.is_valid(10_001));
     lease.record_leader_index(10_000, 7, &applied);
     assert!(lease.is_valid(10_001) && lease.is_valid(9_999 + LEASE_MS));
     assert!(!lease.is_valid(10_000 + LEASE_MS));
-    lease.record_progress(me, progress(2, 10_500), 7, 10_501);
+    lease.record_progress(me, progress(NodeId(2), 10_500), 7, 10_501);
     assert!(lease.is_valid(10_499 + LEASE_MS));
     // The process was paused. No number of follower responses restores the expired lease.
     let later = 20_000;
-    lease.record_progress(me, progress(2, 10_600), 7, later);
-    assert!(!lease.is_waited_for(&[2, 3], later));
-    lease.record_progress(me, progress(2, later), 7, later);
-    assert!(lease.is_waited_for(&[2], later) && !lease.is_waited_for(&[2, 3], later));
-    lease.record_progress(me, progress(3, later), 7, later);
-    assert!(lease.is_waited_for(&[2, 3], later) && !lease.is_valid(later));
+    lease.record_progress(me, progress(NodeId(2), 10_600), 7, later);
+    assert!(!lease.is_waited_for(&[2, 3].map(NodeId), later));
+    lease.record_progress(me, progress(NodeId(2), later), 7, later);
+    assert!(
+        lease.is_waited_for(&[NodeId(2)], later)
+            && !lease.is_waited_for(&[2, 3].map(NodeId), later)
+    );
+    lease.record_progress(me, progress(NodeId(3), later), 7, later);
+    assert!(lease.is_waited_for(&[2, 3].map(NodeId), later) && !lease.is_valid(later));
 }
 
 #[test]
 fn one_peer_of_five_nodes_does_not_renew_lease() {
     let lease = MetadataLease::default();
-    let voters: BTreeSet<u64> = (1..=5).collect();
-    let me = (1, &voters);
+    let voters: BTreeSet<NodeId> = (1..=5).map(NodeId).collect();
+    let me = (NodeId(1), &voters);
     lease.record_leader_index(10_000, 0, &AtomicU64::new(0));
-    lease.record_progress(me, progress(2, 10_500), 7, 10_501);
+    lease.record_progress(me, progress(NodeId(2), 10_500), 7, 10_501);
     assert!(!lease.is_valid(10_000 + LEASE_MS));
-    lease.record_progress(me, progress(5, 10_400), 7, 10_501);
+    lease.record_progress(me, progress(NodeId(5), 10_400), 7, 10_501);
     assert!(lease.is_valid(10_399 + LEASE_MS) && !lease.is_valid(10_400 + LEASE_MS));
 }
 
@@ -62,13 +65,13 @@ fn one_peer_of_five_nodes_does_not_renew_lease() {
 fn lease_is_not_renewed_until_peer_index_is_applied() {
     let lease = MetadataLease::default();
     let voters = voters();
-    let me = (1, &voters);
+    let me = (NodeId(1), &voters);
     lease.record_leader_index(10_000, 0, &AtomicU64::new(0));
-    lease.record_progress(me, progress(2, 10_500), 6, 10_501);
+    lease.record_progress(me, progress(NodeId(2), 10_500), 6, 10_501);
     assert!(!lease.is_valid(10_000 + LEASE_MS));
     let nothing_new = Progress {
         index: 9,
-        ..progress(2, 10_600)
+        ..progress(NodeId(2), 10_600)
     };
     lease.record_progress(me, nothing_new, 8, 10_601);
     assert!(lease.is_valid(10_499 + LEASE_MS) && !lease.is_valid(10_500 + LEASE_MS));
@@ -104,7 +107,7 @@ fn pending_replies_of_closed_connections_are_swept() {
 
 /// The view of node 1, which cannot reach node 3. Node 2 can.
 struct Seen {
-    voters: BTreeSet<u64>,
+    voters: BTreeSet<NodeId>,
     now_ms: u64,
     second: PeerState,
     /// The state of the nodes from 4 on, which report no other node as reachable.
@@ -119,14 +122,20 @@ impl Seen {
     fn new(voters: u64, second: PeerState) -> Seen {
         let (node, boot) = (1, 1);
         Seen {
-            voters: (1..=voters).collect(),
+            voters: (1..=voters).map(NodeId).collect(),
             now_ms: 10_000,
             second,
             rest: PeerState::Up,
             polled_ms: None,
             led_since: None,
             index: AtomicU64::new(7),
-            proposals: Proposals::new(SessionId { node, boot }, Arc::new(Nowhere)),
+            proposals: Proposals::new(
+                SessionId {
+                    node: NodeId(node),
+                    boot,
+                },
+                Arc::new(Nowhere),
+            ),
         }
     }
 }
@@ -138,42 +147,42 @@ impl Carrier for Nowhere {
 }
 
 impl ClusterView for Seen {
-    fn id(&self) -> u64 {
-        1
+    fn id(&self) -> NodeId {
+        NodeId(1)
     }
 
     fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    fn others(&self) -> Vec<u64> {
-        (2..=self.voters.len().max(3) as u64).collect()
+    fn others(&self) -> Vec<NodeId> {
+        (2..=self.voters.len().max(3) as u64).map(NodeId).collect()
     }
 
-    fn state(&self, node: u64) -> PeerState {
+    fn state(&self, node: NodeId) -> PeerState {
         match node {
-            2 => self.second,
-            3 => PeerState::Silent,
+            NodeId(2) => self.second,
+            NodeId(3) => PeerState::Silent,
             _ => self.rest,
         }
     }
 
-    fn boot(&self, node: u64) -> Option<u64> {
-        Some(node)
+    fn boot(&self, node: NodeId) -> Option<u64> {
+        Some(node.0)
     }
 
-    fn polled_ms(&self, node: u64) -> Option<u64> {
-        self.polled_ms.filter(|_| node == 3)
+    fn polled_ms(&self, node: NodeId) -> Option<u64> {
+        self.polled_ms.filter(|_| node == NodeId(3))
     }
 
-    fn reach(&self, node: u64) -> BTreeSet<u64> {
+    fn reach(&self, node: NodeId) -> BTreeSet<NodeId> {
         match node {
-            2 => voters(),
+            NodeId(2) => voters(),
             _ => BTreeSet::new(),
         }
     }
 
-    fn voters(&self) -> BTreeSet<u64> {
+    fn voters(&self) -> BTreeSet<NodeId> {
         self.voters.clone()
     }
 
@@ -189,15 +198,15 @@ impl ClusterView for Seen {
         &self.proposals
     }
 
-    fn other_lease_holders(&self) -> BTreeSet<u64> {
+    fn other_lease_holders(&self) -> BTreeSet<NodeId> {
         BTreeSet::new()
     }
 }
 
 #[test]
 fn late_report_of_an_exit_does_not_give_up_the_next_process() {
-    assert!(is_given_up(&Seen::new(3, PeerState::Gone), 2));
-    assert!(!is_given_up(&Seen::new(3, PeerState::Up), 2));
+    assert!(is_given_up(&Seen::new(3, PeerState::Gone), NodeId(2)));
+    assert!(!is_given_up(&Seen::new(3, PeerState::Up), NodeId(2)));
 }
 
 /// Simulation seed 2007. The last response of the exited node keeps the third node's lease
@@ -209,7 +218,7 @@ fn changes_wait_for_lease_granted_by_exited_node() {
     history.advance(&seen);
     (seen.now_ms, seen.second) = (10_050, PeerState::Gone);
     seen.index.store(8, Ordering::Relaxed);
-    assert!(!is_given_up(&seen, 3));
+    assert!(!is_given_up(&seen, NodeId(3)));
     history.advance(&seen);
     seen.now_ms += LEASE_MS;
     history.advance(&seen);
@@ -225,7 +234,7 @@ fn changes_wait_for_unreachable_node_that_has_polled() {
     let mut seen = Seen::new(5, PeerState::Silent);
     seen.polled_ms = Some(10_000);
     let mut history = AppliedHistory::default();
-    PollResponse::to(3, &seen);
+    PollResponse::to(NodeId(3), &seen);
     history.advance(&seen);
     assert!(!seen.proposals.is_propagated(7));
     seen.now_ms += LEASE_MS;
@@ -245,7 +254,7 @@ fn change_applied_just_after_a_heal_waits_for_the_peers() {
         assert!(seen.proposals.is_propagated(7));
         assert_eq!(seen.proposals.is_propagated(8), is_only_voter);
         seen.second = PeerState::Up;
-        seen.proposals.peer_applied(2, 8);
+        seen.proposals.peer_applied(NodeId(2), 8);
         history.advance(&seen);
         assert!(!seen.proposals.is_propagated(8));
         seen.now_ms += LEASE_MS + 1;
@@ -265,7 +274,7 @@ fn leader_in_a_minority_does_not_extend_lease() {
         let (round, _) = lease.start_poll(&seen);
         for &node in responders {
             let (index, leads) = (7, node == 2);
-            lease.record_response(&seen, round, node, PollResponse { index, leads });
+            lease.record_response(&seen, round, NodeId(node), PollResponse { index, leads });
         }
     }
     assert!(lease.is_valid(9_999 + LEASE_MS) && !lease.is_valid(10_000 + LEASE_MS));
@@ -280,7 +289,7 @@ fn leader_does_not_extend_its_own_lease_without_answers_to_its_polls() {
     let lease = MetadataLease::default();
     let (round, _) = lease.start_poll(&seen);
     let (index, leads) = (7, false);
-    lease.record_response(&seen, round, 2, PollResponse { index, leads });
+    lease.record_response(&seen, round, NodeId(2), PollResponse { index, leads });
     for now_ms in [10_010, 10_400, 10_700] {
         seen.now_ms = now_ms;
         lease.start_poll(&seen);
@@ -299,7 +308,7 @@ fn deposed_leader_does_not_restore_a_lease_while_the_majority_is_ahead() {
         seen.index.store(applied, Ordering::Relaxed);
         let (round, _) = lease.start_poll(&seen);
         for (node, index, leads) in [(3, 8, false), (2, 7, true)] {
-            lease.record_response(&seen, round, node, PollResponse { index, leads });
+            lease.record_response(&seen, round, NodeId(node), PollResponse { index, leads });
         }
         lease.is_valid(now_ms)
     };
@@ -316,7 +325,7 @@ fn node_in_a_minority_waits_for_peers_that_timed_out() {
         let mut history = AppliedHistory::default();
         seen.index.store(8, Ordering::Relaxed);
         for (node, index) in [(2, 8), (3, 8), (4, 7), (5, 7)] {
-            seen.proposals.peer_applied(node, index);
+            seen.proposals.peer_applied(NodeId(node), index);
         }
         seen.rest = rest;
         for _ in 0..3 {
@@ -326,8 +335,8 @@ fn node_in_a_minority_waits_for_peers_that_timed_out() {
         }
         // Nodes 4 and 5 return. They may have renewed node 3's lease just before they restarted.
         (seen.second, seen.rest) = (Silent, Up);
-        seen.proposals.peer_applied(4, 9);
-        seen.proposals.peer_applied(5, 9);
+        seen.proposals.peer_applied(NodeId(4), 9);
+        seen.proposals.peer_applied(NodeId(5), 9);
         history.advance(&seen);
         assert!(seen.proposals.is_propagated(8) && !seen.proposals.is_propagated(9));
         seen.now_ms += LEASE_MS + 1;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::PeerState;
 use leveret_topology::OwnerId;
 
@@ -26,7 +27,7 @@ impl PeerRpc {
         let (user, vhost) = (user.into(), vhost.into());
         let request = PeerRequest::InUse { user, vhost };
         let (sender, mut answers) = tokio::sync::mpsc::unbounded_channel();
-        let is_up = |node: &u64| self.state(*node) == PeerState::Up;
+        let is_up = |node: &NodeId| self.state(*node) == PeerState::Up;
         for node in self.others().into_iter().filter(is_up) {
             let sender = sender.clone();
             let on_response = move |answer: Option<Bytes>| {

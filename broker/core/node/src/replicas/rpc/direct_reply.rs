@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_cluster::METADATA_GROUP;
 use leveret_queue::{EntryBuf, Message};
 
@@ -10,7 +11,7 @@ use crate::replicas::rpc::{OnResponse, PeerRequest, PeerRpc, kind};
 
 impl PeerRpc {
     /// Sends a direct reply to its consumer's node, without acknowledgement.
-    pub fn send_reply(&self, node: u64, token: &str, message: &Message) {
+    pub fn send_reply(&self, node: NodeId, token: &str, message: &Message) {
         if let Some((head, body)) = encode_reply(token, message) {
             self.push(node, kind::REPLY, METADATA_GROUP, head, Some(body));
         }
@@ -18,7 +19,7 @@ impl PeerRpc {
 
     /// Sends a direct reply to its consumer's node. The callback learns whether the consumer took
     /// it.
-    pub fn deliver_reply(&self, node: u64, token: &str, message: &Message, on_done: OnResponse) {
+    pub fn deliver_reply(&self, node: NodeId, token: &str, message: &Message, on_done: OnResponse) {
         let message = Cow::Borrowed(message);
         self.send(node, &PeerRequest::DeliverReply { token, message }, on_done);
     }

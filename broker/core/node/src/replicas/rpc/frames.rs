@@ -1,12 +1,11 @@
 //! Sends frames that have no response. A frame for a peer without a connection is dropped.
 
 use bytes::Bytes;
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, GroupId, NodeId, QueueId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::{Link, RequestError};
-use leveret_cluster::wire::hello::NodeId;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_cluster::wire::sender::Lane;
-use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_queue::QueueId;
 use leveret_replication::session::Leader;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +39,11 @@ pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {
 #[inline]
 pub(crate) fn decode_leader(node: NodeId, input: &mut ByteReader<'_>) -> Option<Leader> {
     let (term, era) = (input.u64().ok()?, input.u64().ok()?);
-    Some(Leader { node, term, era })
+    Some(Leader {
+        node,
+        term: LastingTerm(term),
+        era,
+    })
 }
 
 fn parts(head: Vec<u8>, tail: Option<Bytes>) -> Vec<Bytes> {
@@ -75,14 +78,14 @@ pub(crate) fn push_parts(
     (group, sequence): (GroupId, Option<u64>),
     parts: Vec<Bytes>,
 ) {
-    let pushed = link.push_in_sequence(kind, (group as u16, sequence), parts, false);
+    let pushed = link.push_in_sequence(kind, (group.0 as u16, sequence), parts, false);
     abort_on_error(link, pushed);
 }
 
 impl PeerRpc {
     pub(crate) fn push(
         &self,
-        to: u64,
+        to: NodeId,
         kind: u8,
         group: GroupId,
         head: Vec<u8>,
@@ -94,11 +97,11 @@ impl PeerRpc {
     }
 
     /// Sends a frame that overtakes queued publishes.
-    pub(crate) fn push_urgently(&self, to: u64, kind: u8, body: Vec<u8>) {
+    pub(crate) fn push_urgently(&self, to: NodeId, kind: u8, body: Vec<u8>) {
         if let Some(link) = self.link(to) {
             abort_on_error(
                 &link,
-                link.push(Lane::Urgent, kind, METADATA_GROUP as u16, body),
+                link.push(Lane::Urgent, kind, METADATA_GROUP.0 as u16, body),
             );
         }
     }
@@ -106,14 +109,14 @@ impl PeerRpc {
     /// Sends a frame whose body is the concatenation of `parts`; see [`Link::push_in_sequence`].
     pub(crate) fn push_in_sequence(
         &self,
-        to: u64,
+        to: NodeId,
         kind: u8,
         (group, sequence): (GroupId, Option<u64>),
         parts: Vec<Bytes>,
         may_delay: bool,
     ) {
         if let Some(link) = self.link(to) {
-            let pushed = link.push_in_sequence(kind, (group as u16, sequence), parts, may_delay);
+            let pushed = link.push_in_sequence(kind, (group.0 as u16, sequence), parts, may_delay);
             abort_on_error(&link, pushed);
         }
     }
@@ -127,7 +130,7 @@ impl PeerRpc {
         head: Vec<u8>,
         tail: Option<Bytes>,
     ) -> bool {
-        let pushed = link.push(Lane::Bulk, kind, group as u16, parts(head, tail));
+        let pushed = link.push(Lane::Bulk, kind, group.0 as u16, parts(head, tail));
         abort_on_error(link, pushed)
     }
 
@@ -137,7 +140,7 @@ impl PeerRpc {
         }
     }
 
-    pub(crate) fn send_quiet_clients(&self, to: u64, notice: QuietClients) {
+    pub(crate) fn send_quiet_clients(&self, to: NodeId, notice: QuietClients) {
         self.push(
             to,
             kind::QUIET_DELAY,

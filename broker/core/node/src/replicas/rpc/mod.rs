@@ -17,8 +17,9 @@ pub(crate) mod version_10;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{Link, PeerState, Peers};
-use leveret_cluster::wire::hello::{NodeId, Purpose};
+use leveret_cluster::wire::hello::Purpose;
 use leveret_topology::NodeInfo;
 use litemap::LiteMap;
 use parking_lot::Mutex;
@@ -45,7 +46,7 @@ pub(crate) struct PeerNetwork {
 /// Sends frames and requests to the other nodes, and knows their names.
 pub(crate) struct PeerRpc {
     base: Arc<Base>,
-    id: u64,
+    id: NodeId,
     pub(crate) network: PeerNetwork,
     requests: PendingRequests,
     /// Counter that numbers the `session` connections.
@@ -57,7 +58,7 @@ pub(crate) struct PeerRpc {
 }
 
 impl PeerRpc {
-    pub(crate) fn new(base: Arc<Base>, id: u64, network: PeerNetwork) -> Arc<Self> {
+    pub(crate) fn new(base: Arc<Base>, id: NodeId, network: PeerNetwork) -> Arc<Self> {
         Arc::new(Self {
             base,
             id,
@@ -70,7 +71,7 @@ impl PeerRpc {
     }
 
     /// This node's id.
-    pub fn id(&self) -> u64 {
+    pub fn id(&self) -> NodeId {
         self.id
     }
 
@@ -92,22 +93,22 @@ impl PeerRpc {
     }
 
     /// The ids of all peers, reachable or not.
-    pub(crate) fn others(&self) -> Vec<u64> {
+    pub(crate) fn others(&self) -> Vec<NodeId> {
         self.peers().nodes()
     }
 
     /// A peer's state according to its heartbeats.
-    pub(crate) fn state(&self, node: u64) -> PeerState {
+    pub(crate) fn state(&self, node: NodeId) -> PeerState {
         self.peers().state(node).0
     }
 
     /// Like [`Self::state`], but a refused connection counts as a cut link and not as an exit.
-    pub(crate) fn proven_state(&self, node: u64) -> PeerState {
+    pub(crate) fn proven_state(&self, node: NodeId) -> PeerState {
         self.peers().proven_state(node)
     }
 
     /// The outbound `session` connection to a peer.
-    pub(crate) fn link(&self, node: u64) -> Option<Link> {
+    pub(crate) fn link(&self, node: NodeId) -> Option<Link> {
         self.peers().link(node, Purpose::Session)
     }
 
@@ -117,7 +118,7 @@ impl PeerRpc {
     }
 
     /// Records that the outbound connection to a peer is a new one.
-    pub(crate) fn renew_outbound(&self, node: u64) {
+    pub(crate) fn renew_outbound(&self, node: NodeId) {
         self.outbound.lock().insert(node, self.next_connection());
     }
 
@@ -127,20 +128,20 @@ impl PeerRpc {
     }
 
     /// A node's name for messages, or `node <id>` if it is unknown.
-    pub fn name_of(&self, id: u64) -> String {
+    pub fn name_of(&self, id: NodeId) -> String {
         let known = self.base.topology().node(id).map(|n| n.name.to_string());
         known.unwrap_or_else(|| format!("node {id}"))
     }
 
     /// The nodes' names, separated by commas.
-    pub fn names_of(&self, nodes: impl IntoIterator<Item = u64>) -> String {
+    pub fn names_of(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
         let names: Vec<String> = nodes.into_iter().map(|id| self.name_of(id)).collect();
         names.join(", ")
     }
 
     /// The name of this node, or of a peer that has connected to it, for the log. Unlike
     /// [`Self::name_of`] it does not read the metadata, so the caller may hold any lock of the node.
-    pub fn peer_name(&self, id: u64) -> String {
+    pub fn peer_name(&self, id: NodeId) -> String {
         if id == self.id {
             return self.base.name().to_owned();
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
-use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::wire::sender::Lane;
 use parking_lot::Mutex;
 
@@ -69,7 +69,7 @@ impl PendingRequests {
         inner.open.remove(&id).map(|(_, on_done)| on_done)
     }
 
-    fn take_all(&self, node: u64) -> Vec<OnResponse> {
+    fn take_all(&self, node: NodeId) -> Vec<OnResponse> {
         let mut inner = self.0.lock();
         let ids: Vec<RequestId> = inner
             .open
@@ -85,13 +85,13 @@ impl PendingRequests {
 /// A request in flight to all peers.
 pub(crate) struct PendingResponses {
     asked: usize,
-    responses: crossbeam_channel::Receiver<(u64, Option<Bytes>)>,
+    responses: crossbeam_channel::Receiver<(NodeId, Option<Bytes>)>,
 }
 
 impl PendingResponses {
     /// Returns the responses that arrive within the timeout, sorted by node. Blocks: do not call on
     /// a thread that serves connections.
-    pub(crate) fn wait(self, timeout: Duration) -> Vec<(u64, Bytes)> {
+    pub(crate) fn wait(self, timeout: Duration) -> Vec<(NodeId, Bytes)> {
         let until = leveret_host::now() + timeout;
         let mut answers = Vec::new();
         for _ in 0..self.asked {
@@ -108,7 +108,7 @@ impl PendingResponses {
 
 impl PeerRpc {
     /// Sends a request to a peer. The callback may run on any thread.
-    pub(crate) fn send(&self, node: u64, request: &PeerRequest<'_>, on_done: OnResponse) {
+    pub(crate) fn send(&self, node: NodeId, request: &PeerRequest<'_>, on_done: OnResponse) {
         let Some((code, head, tail)) = request.encode() else {
             return on_done(None);
         };
@@ -141,7 +141,7 @@ impl PeerRpc {
             }
             return;
         }
-        let asked = link.push(Lane::Urgent, kind::REQUEST, METADATA_GROUP as u16, bytes);
+        let asked = link.push(Lane::Urgent, kind::REQUEST, METADATA_GROUP.0 as u16, bytes);
         if asked.is_err()
             && let Some(on_done) = self.requests.take(node, id)
         {
@@ -169,7 +169,7 @@ impl PeerRpc {
     /// Blocks: do not call on a thread that serves connections.
     pub(crate) fn ask(
         &self,
-        node: u64,
+        node: NodeId,
         request: &PeerRequest<'_>,
         timeout: Duration,
     ) -> Option<Bytes> {
@@ -202,13 +202,13 @@ impl PeerRpc {
         if let Some(link) = self.link(to) {
             let body = [&id.0.to_le_bytes()[..], &[1], answer].concat();
             // A failure is ignored: the requester does not wait long for an urgent response.
-            let _ = link.push(Lane::Urgent, kind::RESPONSE, METADATA_GROUP as u16, body);
+            let _ = link.push(Lane::Urgent, kind::RESPONSE, METADATA_GROUP.0 as u16, body);
         }
     }
 
     /// Fails all requests in flight to a peer. Called when a connection to or from it is lost or
     /// replaced.
-    pub(crate) fn fail_requests_to(&self, node: u64) {
+    pub(crate) fn fail_requests_to(&self, node: NodeId) {
         for on_done in self.requests.take_all(node) {
             on_done(None);
         }
@@ -229,18 +229,18 @@ mod tests {
             let heard = Arc::clone(heard);
             Box::new(move |answer| heard.lock().push(answer))
         };
-        let first = remote.open(2, hear(&heard)).ok().expect("room");
-        let second = remote.open(3, hear(&heard)).ok().expect("room");
-        assert!(remote.take(3, first).is_none());
-        remote.take(2, first).expect("asked")(Some(Bytes::from_static(b"x")));
-        assert!(remote.take(2, first).is_none());
+        let first = remote.open(NodeId(2), hear(&heard)).ok().expect("room");
+        let second = remote.open(NodeId(3), hear(&heard)).ok().expect("room");
+        assert!(remote.take(NodeId(3), first).is_none());
+        remote.take(NodeId(2), first).expect("asked")(Some(Bytes::from_static(b"x")));
+        assert!(remote.take(NodeId(2), first).is_none());
         assert_eq!(*heard.lock(), [Some(Bytes::from_static(b"x"))]);
         // Losing a peer fails its remaining requests.
-        assert!(remote.take_all(2).is_empty());
-        for on_done in remote.take_all(3) {
+        assert!(remote.take_all(NodeId(2)).is_empty());
+        for on_done in remote.take_all(NodeId(3)) {
             on_done(None);
         }
-        assert!(remote.take(3, second).is_none());
+        assert!(remote.take(NodeId(3), second).is_none());
         assert_eq!(heard.lock().len(), 2);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub use bytes::Bytes;
-use leveret_bytes::DataFeature;
+use leveret_bytes::{DataFeature, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -124,7 +124,7 @@ impl Codec<Bytes> for Binary {
 }
 
 /// The answers of the nodes that gave one, with their ids: this node's, then the peers' by id.
-pub struct Answers<A>(pub Vec<(u64, A)>);
+pub struct Answers<A>(pub Vec<(NodeId, A)>);
 
 impl<A> Answers<A> {
     /// The answers without their nodes.
@@ -133,7 +133,7 @@ impl<A> Answers<A> {
     }
 
     /// Takes one node's answer out.
-    pub fn remove(&mut self, node: u64) -> Option<A> {
+    pub fn remove(&mut self, node: NodeId) -> Option<A> {
         let at = self.0.iter().position(|(id, _)| *id == node)?;
         Some(self.0.remove(at).1)
     }
@@ -157,8 +157,8 @@ pub struct Nodes<'a>(pub(crate) Option<&'a PeerRpc>);
 
 impl<'a> Nodes<'a> {
     /// This node's id, which is 0 unless it is a member.
-    pub fn own_id(self) -> u64 {
-        self.0.map_or(0, PeerRpc::id)
+    pub fn own_id(self) -> NodeId {
+        self.0.map_or(NodeId(0), PeerRpc::id)
     }
 
     /// The form in which this node sends queries.
@@ -170,7 +170,7 @@ impl<'a> Nodes<'a> {
     pub fn ask<Q: Query>(
         self,
         part: &Q::Part,
-        node: u64,
+        node: NodeId,
         query: &Q,
         timeout: Duration,
     ) -> Option<Q::Answer> {
@@ -195,14 +195,19 @@ impl<'a> Nodes<'a> {
     }
 
     /// Like [`Self::ask`], for a node that is not this one.
-    pub fn ask_peer<Q: Query>(self, peer: u64, query: &Q, timeout: Duration) -> Option<Q::Answer> {
+    pub fn ask_peer<Q: Query>(
+        self,
+        peer: NodeId,
+        query: &Q,
+        timeout: Duration,
+    ) -> Option<Q::Answer> {
         let form = self.form();
         let bytes = self.0?.ask(peer, &request(query, form)?, timeout)?;
         Q::Codec::decode(bytes, form)
     }
 
     /// Sends a query to one peer, and ignores its answer. It does not block.
-    pub fn notify<Q: Query>(self, peer: u64, query: &Q) {
+    pub fn notify<Q: Query>(self, peer: NodeId, query: &Q) {
         if let Some((rpc, request)) = self.0.zip(request(query, self.form())) {
             rpc.send(peer, &request, Box::new(drop));
         }
@@ -268,7 +273,7 @@ impl PeerRpc {
         }
     }
 
-    fn warn_of_answer(&self, peer: u64, query: &str) {
+    fn warn_of_answer(&self, peer: NodeId, query: &str) {
         let now_ms = self.base.now_ms();
         if now_ms.saturating_sub(self.warned_ms.load(Ordering::Relaxed)) >= WARNING_INTERVAL_MS {
             self.warned_ms.store(now_ms, Ordering::Relaxed);

@@ -6,7 +6,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use leveret_queue::{Message, QueueId};
+use leveret_bytes::QueueId;
+use leveret_queue::Message;
 use leveret_topology::OwnerId;
 
 use super::direct_reply::{decode_reply, encode_reply};

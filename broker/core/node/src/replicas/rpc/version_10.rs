@@ -6,8 +6,7 @@
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use leveret_bytes::ByteReader;
-use leveret_cluster::GroupId;
+use leveret_bytes::{ByteReader, GroupId, QueueId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -236,18 +235,18 @@ pub fn assert_released<Q: Query>(code: u8, released: impl AsRef<[u8]>) {
 }
 
 /// A pair with this group has the id of a drained queue of the group before it.
-const DRAINED: GroupId = GroupId::MAX;
+const DRAINED: u32 = u32::MAX;
 /// A pair with this group has the overhead of the group before it. It follows that group's drained
 /// queues, and is left out while it is 0.
-const OVERHEAD: GroupId = GroupId::MAX - 1;
+const OVERHEAD: u32 = u32::MAX - 1;
 
 /// The body of a `VHOST_BYTES` frame: `count u32`, then `count` pairs of `group u32, bytes u64`, then
 /// the virtual host's name.
 pub(super) fn encode_figures(vhost: &str, figures: &Figures) -> Vec<u8> {
     let pairs = figures.iter().flat_map(|(group, figure)| {
-        let drained = figure.drained.iter().map(|queue| (DRAINED, *queue));
+        let drained = figure.drained.iter().map(|queue| (DRAINED, queue.0));
         let overhead = (figure.overhead > 0).then_some((OVERHEAD, figure.overhead));
-        std::iter::once((*group, figure.bytes))
+        std::iter::once((group.0, figure.bytes))
             .chain(drained)
             .chain(overhead)
     });
@@ -264,10 +263,10 @@ pub(crate) fn decode_figures(body: &[u8]) -> Option<(String, Figures)> {
     let (mut input, mut figures) = (ByteReader::new(body), Figures::new());
     for _ in 0..input.u32().ok()? {
         match (input.u32().ok()?, input.u64().ok()?) {
-            (DRAINED, queue) => figures.last_mut()?.1.drained.push(queue),
+            (DRAINED, queue) => figures.last_mut()?.1.drained.push(QueueId(queue)),
             (OVERHEAD, bytes) => figures.last_mut()?.1.overhead = bytes,
             (group, bytes) => figures.push((
-                group,
+                GroupId(group),
                 Figure {
                     bytes,
                     ..Figure::default()
@@ -280,6 +279,8 @@ pub(crate) fn decode_figures(body: &[u8]) -> Option<(String, Figures)> {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::QueueId;
+
     use super::*;
 
     /// The bytes were printed by a copy of the encoder of f5272a5a. For the drained queue, it was
@@ -289,9 +290,9 @@ mod tests {
         let plain: &[u8] = b"\x01\0\0\0\0\x01\0\0\x09\0\0\0\0\0\0\0/";
         let with_drained: &[u8] =
             b"\x02\0\0\0\0\x01\0\0\x09\0\0\0\0\0\0\0\xff\xff\xff\xff\x07\0\0\0\0\0\0\0/";
-        for (drained, released) in [(vec![], plain), (vec![7], with_drained)] {
+        for (drained, released) in [(vec![], plain), (vec![QueueId(7)], with_drained)] {
             let figures = vec![(
-                256,
+                GroupId(256),
                 Figure {
                     bytes: 9,
                     overhead: 0,
@@ -309,9 +310,9 @@ mod tests {
         let figure = |overhead| Figure {
             bytes: 9,
             overhead,
-            drained: vec![7],
+            drained: vec![QueueId(7)],
         };
-        let figures = vec![(256, figure(80)), (257, figure(0))];
+        let figures = vec![(GroupId(256), figure(80)), (GroupId(257), figure(0))];
         assert_eq!(
             decode_figures(&encode_figures("/", &figures)),
             Some(("/".into(), figures))

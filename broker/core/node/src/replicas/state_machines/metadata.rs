@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, LazyLock, Weak};
 
 use bytes::Bytes;
+use leveret_bytes::NodeId;
 use leveret_cluster::raft::snapshot::{
     MemorySink, SnapshotChunks, SnapshotSink, SnapshotSource, memory_source,
 };
@@ -45,7 +46,7 @@ pub(crate) trait MetadataHost: Send + Sync + 'static {
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String);
 
     /// Whether a node was removed from the cluster.
-    fn has_removed(&self, node: u64) -> bool;
+    fn has_removed(&self, node: NodeId) -> bool;
 
     /// Called when all entries up to `index` are applied.
     fn come_to(&self, index: u64);
@@ -220,7 +221,7 @@ impl MetadataMachine {
             self.index = log_index.max(self.index + 1);
             tracing::trace!(
                 target: HISTORY,
-                proposer = session.node,
+                proposer = session.node.0,
                 boot = session.boot,
                 number,
                 index = log_index,

@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::Location;
 use leveret_cluster::raft::snapshot::{SnapshotSink, SnapshotSource};
 use leveret_cluster::raft::state_machine::{
     Committed, PendingCheckpoint, ReplicatedState, Unapplied,
 };
 use leveret_cluster::raft::types::lasting_term;
-use leveret_queue::Location;
 use leveret_replication::leader::ReplicatedGroup;
 
 /// The node's clock, in milliseconds since the Unix epoch.
@@ -42,7 +42,7 @@ impl ReplicatedState for QueueMachine {
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
         let now_ms = (self.now_ms)();
         for entry in entries {
-            let location = Location(entry.location.to_u64());
+            let location = entry.location;
             if !entry.follows {
                 // The log was truncated between the previous entry and this one. No run of messages
                 // may span the gap.

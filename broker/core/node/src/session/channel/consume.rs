@@ -59,7 +59,7 @@ pub struct Consumer {
 
 impl Consumer {
     pub(super) fn holder(&self) -> Holder {
-        (self.subscription.queue.id.0, self.subscription.slot.key())
+        (self.subscription.queue.id, self.subscription.slot.key())
     }
 
     pub(super) fn emit_deleted(&self, client: &ClientSession, channel: u16) {
@@ -339,7 +339,7 @@ impl SessionChannel {
         }
         if !request.no_ack {
             let own_ms = own_timeout_ms(request.arguments);
-            self.watch(client, (queue.id.0, slot.key()), own_ms);
+            self.watch(client, (queue.id, slot.key()), own_ms);
         }
         let subscription = Subscription { queue, slot };
         self.consumers.put(
@@ -383,7 +383,7 @@ impl SessionChannel {
             })?;
             // Deliveries in flight to the consumer precede cancel-ok.
             let (queue, known) = (
-                consumer.subscription.queue.id.0,
+                consumer.subscription.queue.id,
                 consumer.subscription.queue.group,
             );
             self.drain_deliveries(client, out);
@@ -421,7 +421,7 @@ impl SessionChannel {
     pub fn cancel_by_broker(&mut self, client: &ClientSession, index: u32) -> Option<Box<[u8]>> {
         let consumer = self.consumers.remove(index)?;
         consumer.emit_deleted(client, self.number);
-        self.flow.forget_queue(consumer.subscription.queue.id.0);
+        self.flow.forget_queue(consumer.subscription.queue.id);
         Some(consumer.tag)
     }
 

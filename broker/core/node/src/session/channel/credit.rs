@@ -253,11 +253,11 @@ impl SessionChannel {
         let held = self
             .tags
             .iter()
-            .filter(|(_, it)| (it.queue, it.slot) == (own.queue.id.0, own.slot));
+            .filter(|(_, it)| (it.queue, it.slot) == (own.queue.id, own.slot));
         let held: Vec<_> = held.map(|(tag, it)| (tag, it.number)).collect();
         let unsent = held.last().map_or(0, |(_, number)| number + 1);
         if let Some(group) = client.parts.queues.group_handle(own.queue.group) {
-            group.mark_detached(own.queue.id.0, own.slot);
+            group.mark_detached(own.queue.id, own.slot);
         }
         crate::queues::subscription::release(&client.parts.queues, own, unsent, client.now_ms);
         client

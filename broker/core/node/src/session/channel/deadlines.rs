@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use leveret_amqp_codec::FieldTable;
+use leveret_bytes::QueueId;
 use leveret_host::blocking::run_blocking;
-use leveret_queue::{QueueId, Settle};
+use leveret_queue::Settle;
 use leveret_topology::TimeoutAction;
 use rustc_hash::FxHashMap;
 
@@ -67,7 +68,7 @@ impl Deadlines {
     fn timeout_ms(&self, client: &ClientSession, holder: Holder) -> Option<u64> {
         let own_ms = self.own_ms.get(&holder).copied();
         let topology = client.base.topology();
-        let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
+        let queue = topology.queue_by_id(holder.0);
         let mode = client.base.compatibility();
         if mode.classic_timeout.is_none() {
             // No timeout applies to a spared queue, nor to a deleted one, which may have been one.
@@ -132,7 +133,7 @@ impl SessionChannel {
 
         let describe = |(holder, tags): (Holder, _)| {
             let topology = client.base.topology();
-            let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
+            let queue = topology.queue_by_id(holder.0);
             Late {
                 consumer: consumers.get(&holder).copied(),
                 // A blocked shovel or link would keep a further copy of a message at each requeue.
@@ -189,7 +190,7 @@ impl SessionChannel {
         consumer: Option<u32>,
     ) -> HolderNames {
         let topology = client.base.topology();
-        let queue = holder.and_then(|(id, _)| topology.queue_by_id(leveret_topology::QueueId(id)));
+        let queue = holder.and_then(|(id, _)| topology.queue_by_id(id));
         let consumer = consumer.and_then(|index| self.consumers.get(index));
         HolderNames {
             queue: queue.map(|queue| queue.name.clone()),

@@ -154,7 +154,7 @@ impl SessionChannel {
                 queue.id.0
             );
             self.tags.add(Unacked {
-                queue: queue.id.0,
+                queue: queue.id,
                 slot: *slot,
                 number: delivery.number,
                 group: queue.group,
@@ -216,7 +216,7 @@ impl SessionChannel {
         client
             .publisher
             .batch
-            .settle(queue.group, queue.id.0, Settle::Ack, range);
+            .settle(queue.group, queue.id, Settle::Ack, range);
         client.deliveries.has_filtered = true;
         self.refund_credit(index);
         if has_failed {

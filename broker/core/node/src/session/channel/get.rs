@@ -94,7 +94,7 @@ impl SessionChannel {
         let delivery_tag = match holder {
             None => self.tags.skip(),
             Some(slot) => self.tags.add(Unacked {
-                queue: queue.id.0,
+                queue: queue.id,
                 slot,
                 number: got.number,
                 group: queue.group,
@@ -150,7 +150,7 @@ impl SessionChannel {
         queue: &QueueInfo,
         no_ack: bool,
     ) -> Result<Option<ConsumerSlot>, Fault> {
-        if let Some(getter) = self.getters.get(&(queue.id.0, no_ack)) {
+        if let Some(getter) = self.getters.get(&(queue.id, no_ack)) {
             return Ok(Some(getter.slot));
         }
         let spec = ConsumerSpec {
@@ -169,9 +169,7 @@ impl SessionChannel {
             // Getters of deleted queues hold nothing.
             let topology = client.base.topology();
             self.getters.retain(|(id, _), _| {
-                let exists = topology
-                    .queue_by_id(leveret_topology::QueueId(*id))
-                    .is_some();
+                let exists = topology.queue_by_id(*id).is_some();
                 if !exists {
                     self.flow.forget_queue(*id);
                 }
@@ -179,7 +177,7 @@ impl SessionChannel {
             });
         }
         self.getters.insert(
-            (queue.id.0, no_ack),
+            (queue.id, no_ack),
             Getter {
                 group: queue.group,
                 slot,
@@ -187,7 +185,7 @@ impl SessionChannel {
         );
         if !no_ack {
             client.deliveries.note_reader(queue, client.id);
-            self.watch(client, (queue.id.0, slot.key()), None);
+            self.watch(client, (queue.id, slot.key()), None);
         }
         Ok(Some(slot))
     }

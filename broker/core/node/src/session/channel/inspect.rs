@@ -70,7 +70,7 @@ impl SessionChannel {
         out: &mut dyn Encoder,
     ) -> Result<bool, Fault> {
         let queue = client.authorized(|client| queue_to_consume(client, &name.into()))?;
-        let id = queue.id.0;
+        let id = queue.id;
         let from = if self.peeked.0 == id {
             self.peeked.1
         } else {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_queue::ConsumerSlot;
 
 use super::SessionChannel;

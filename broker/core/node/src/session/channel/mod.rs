@@ -22,8 +22,9 @@ mod tx;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, QueueId};
 use leveret_host::blocking::run_blocking;
-use leveret_queue::{ConsumerSlot, Limiter, QueueId, Tags};
+use leveret_queue::{ConsumerSlot, Limiter, Tags};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
@@ -49,7 +50,7 @@ const CONSUMER_BYTES: usize = 16 << 10;
 /// The passive consumer that holds a channel's basic.get deliveries from one queue.
 #[derive(Clone, Copy, Debug)]
 struct Getter {
-    group: u32,
+    group: GroupId,
     slot: ConsumerSlot,
 }
 
@@ -113,7 +114,7 @@ impl SessionChannel {
             attaching_credit: None,
             attaching_inbox: None,
             fetching: None,
-            peeked: (0, 0),
+            peeked: (QueueId(0), 0),
             takes_long_keys: false,
             flow: Flow::default(),
         }
@@ -287,7 +288,7 @@ impl SessionChannel {
         for consumer in self.consumers.drain() {
             consumer.emit_deleted(client, self.number);
             let own = &consumer.subscription;
-            let last = sent.remove(&(own.queue.group, own.queue.id.0, own.slot));
+            let last = sent.remove(&(own.queue.group, own.queue.id, own.slot));
             let unsent = last.map_or(0, |n| n + 1);
             crate::queues::subscription::release(&client.parts.queues, own, unsent, now_ms);
         }

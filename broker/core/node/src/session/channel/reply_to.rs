@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use leveret_amqp_codec::{PropertiesRef, ReplyCode};
+use leveret_bytes::NodeId;
 use leveret_queue::{Delivery, EntryBuilder, Message, NewMessage};
 use leveret_topology::{Name, Permission, Refusal, Resource};
 
@@ -62,7 +63,7 @@ fn has_reply_consumer(client: &mut ClientSession, token: &str) -> Result<bool, F
 /// Sends a reply to its consumer on node `home` and waits for the outcome.
 fn deliver_remote_and_wait(
     client: &mut ClientSession,
-    home: u64,
+    home: NodeId,
     token: &str,
     message: &NewMessage<'_>,
 ) -> Result<Taken, Fault> {
@@ -345,7 +346,7 @@ impl SessionChannel {
     /// confirm waits for that node's answer.
     pub(super) fn forward_reply(
         client: &mut ClientSession,
-        home: Option<u64>,
+        home: Option<NodeId>,
         token: &str,
         single: Message,
         mark: Option<(u16, u64)>,

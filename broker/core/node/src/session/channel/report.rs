@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
+
 use super::SessionChannel;
 use crate::clients::outbox::{ChannelReport, ConsumerReport};
 
 impl SessionChannel {
     /// The queue and the node's uptime in seconds of each unacknowledged delivery, oldest first.
-    pub(crate) fn delivery_times(&self) -> impl Iterator<Item = (u64, u32)> {
+    pub(crate) fn delivery_times(&self) -> impl Iterator<Item = (QueueId, u32)> {
         self.tags.iter().map(|(_, it)| (it.queue, it.at_s))
     }
 

@@ -1,8 +1,8 @@
 //! Acknowledges, rejects and requeues deliveries.
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_host::blocking::run_blocking;
-use leveret_queue::{ConsumerSlot, QueueId, Settle, SettleCause, Store, UnackedRange};
+use leveret_queue::{ConsumerSlot, Settle, SettleCause, Store, UnackedRange};
 use leveret_topology::QuorumRules;
 
 use super::deadlines::Holder;
@@ -141,7 +141,7 @@ impl SessionChannel {
         };
         let bodies = client.base.bodies();
         let has_retry = bodies.retries().was_used() && bodies.retry(unacked.queue).is_some();
-        let id = leveret_topology::QueueId(unacked.queue);
+        let id = unacked.queue;
         let rules = client
             .base
             .topology()

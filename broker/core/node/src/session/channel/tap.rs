@@ -225,7 +225,7 @@ fn record_delivery(client: &mut ClientSession, channel: u16, sent: &SentMessage<
     let what = EventKind::Delivered {
         client: traced_client(client, channel),
         consumer_tag: sent.tag.map(text),
-        queue: sent.queue.id.0,
+        queue: sent.queue.id,
         seq: sent.seq,
         redelivered: sent.redelivered,
         no_ack: sent.held.is_none(),
@@ -235,7 +235,7 @@ fn record_delivery(client: &mut ClientSession, channel: u16, sent: &SentMessage<
         .tracing()
         .record(client.now_ms, ids.clone(), what);
     if let (Some((slot, number)), Some(tap)) = (sent.held, client.tap.as_mut()) {
-        tap.hold((sent.queue.id.0, slot.key(), number), sent.seq, ids);
+        tap.hold((sent.queue.id, slot.key(), number), sent.seq, ids);
     }
 }
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use leveret_amqp_codec::ReplyCode;
 use leveret_amqp10_codec::without_hidden_keys;
+use leveret_bytes::{Location, QueueId};
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::transaction::Failure;
 use leveret_queue::{EntryBuilder, Message, NewMessage, Settle, Tags};
-use leveret_storage::Location;
-use leveret_topology::{QueueId, QueueInfo};
+use leveret_topology::QueueInfo;
 
 use super::deadlines::Holder;
 use super::settle::{Settlement, Unacked, count_ack, unknown_tag};

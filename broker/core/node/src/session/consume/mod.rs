@@ -7,6 +7,7 @@ mod withheld;
 use std::borrow::BorrowMut;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_queue::{DELIVERIES_KEPT, Delivery};
 use leveret_topology::{OwnerId, QueueInfo};
 
@@ -37,7 +38,7 @@ pub struct Deliveries {
     /// Deliveries have their hidden routing keys in the header `BCC`.
     pub(super) gets_hidden_keys: bool,
     /// The queue of the latest consume or get.
-    last_read_queue: Option<u64>,
+    last_read_queue: Option<QueueId>,
     /// A pause of the deliveries for lack of memory has been logged.
     is_pause_logged: bool,
 }
@@ -65,13 +66,13 @@ impl Deliveries {
 
     /// Records that the connection reads from `queue`, for its listing and its policy changes.
     pub(super) fn note_reader(&mut self, queue: &QueueInfo, connection: OwnerId) {
-        if self.last_read_queue.replace(queue.id.0) != Some(queue.id.0) {
+        if self.last_read_queue.replace(queue.id) != Some(queue.id) {
             self.parts
                 .base
                 .connections()
                 .readers
                 .lock()
-                .add(queue.id.0, connection);
+                .add(queue.id, connection);
         }
     }
 

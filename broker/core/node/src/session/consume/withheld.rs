@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::{ConsumerSlot, Delivery, Settle, UnackedRange};
-use leveret_topology::{QueueId, QueueInfo};
+use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
 use super::Deliveries;
@@ -46,7 +46,7 @@ pub(in crate::session) struct Withheld {
     moves_version: u64,
     /// The groups whose leases the deliveries need. They stay the same while any delivery waits, so
     /// that no later one passes it.
-    groups: FxHashMap<leveret_queue::QueueId, GroupId>,
+    groups: FxHashMap<QueueId, GroupId>,
 }
 
 impl Withheld {
@@ -116,11 +116,7 @@ impl Deliveries {
 
     fn present_group(&mut self, queue: &QueueInfo, slot: ConsumerSlot) -> GroupId {
         let present = || self.parts.queues.group_of_consumer(queue, slot);
-        *self
-            .withheld
-            .groups
-            .entry(queue.id.0)
-            .or_insert_with(present)
+        *self.withheld.groups.entry(queue.id).or_insert_with(present)
     }
 
     /// Puts the withheld deliveries back in front of the others.
@@ -293,7 +289,7 @@ impl ClientSession {
             };
             self.publisher
                 .batch
-                .settle(queue.group, queue.id.0, Settle::Ack, range);
+                .settle(queue.group, queue.id, Settle::Ack, range);
             self.deliveries.has_filtered = true;
         }
         is_held

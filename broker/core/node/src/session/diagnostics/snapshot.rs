@@ -5,7 +5,7 @@ use std::borrow::BorrowMut;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_storage::Location;
+use leveret_bytes::{Location, QueueId};
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 
@@ -33,7 +33,7 @@ pub struct SessionSnapshot {
     /// Deliveries have left their queues and are not written to the client yet.
     pub has_unsent: bool,
     /// The number of unacknowledged deliveries, by channel, queue id and age in seconds.
-    pub unacked: BTreeMap<(u16, u64, u32), u64>,
+    pub unacked: BTreeMap<(u16, QueueId, u32), u64>,
 }
 
 /// The number of surveys that run, and the snapshots that they have collected.

@@ -2,7 +2,7 @@
 
 use std::borrow::BorrowMut;
 
-use leveret_storage::Location;
+use leveret_bytes::Location;
 
 use crate::session::{
     Channels, ClientSession, Encoder, Fault, Heartbeats, Lifecycle, SessionChannel, WriteProgress,

@@ -23,7 +23,7 @@ pub(super) mod vhost_block;
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_topology::OwnerId;
 
 use self::backpressure::AwaitedBody;

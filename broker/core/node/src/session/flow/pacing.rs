@@ -1,7 +1,6 @@
 //! Applies the flow control of replicated groups to one connection.
 
-use leveret_cluster::GroupId;
-use leveret_queue::QueueId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_replication::session::BULK_BYTES;
 
 use crate::Submission;

@@ -215,7 +215,7 @@ impl FlowControl {
             return false;
         };
         let block = &state.block;
-        let undrained = block.find_undrained(queues.iter().map(|queue| queue.id.0));
+        let undrained = block.find_undrained(queues.iter().map(|queue| queue.id));
         let fits = undrained.is_none() && state.exempt_bytes > 0 && !block.is_overrun();
         let is_exempt = queues.is_empty() || fits;
         if !is_exempt {

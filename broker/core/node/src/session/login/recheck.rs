@@ -7,9 +7,7 @@
 use std::borrow::BorrowMut;
 
 use leveret_auth::Revoked;
-use leveret_topology::{
-    Actor, ExternalPermissions, Permission, QueueId, Refusal, Resource, Topology,
-};
+use leveret_topology::{Actor, ExternalPermissions, Permission, Refusal, Resource, Topology};
 use rustc_hash::FxHashMap;
 
 use crate::session::channels::each;
@@ -141,7 +139,7 @@ impl ClientSession {
             }
             // A reject would send a held delivery through the dead-letter route of its queue.
             let held = channel.held_queues().into_iter();
-            for queue in held.filter_map(|id| topology.queue_by_id(QueueId(id))) {
+            for queue in held.filter_map(|id| topology.queue_by_id(id)) {
                 checked = checked.and(topology.check_routes_from(actor, queue.resource(), None));
             }
             Some((channel.number(), checked.err()?))

@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::{EntryBuilder, QueueId, Settle, SettleRange, UnackedRange};
+use leveret_queue::{EntryBuilder, Settle, SettleRange, UnackedRange};
 use leveret_replication::session::Refused;
-use leveret_storage::Location;
 use smallvec::SmallVec;
 
 use super::SentReply;
@@ -259,14 +258,16 @@ mod tests {
     use super::*;
 
     fn slots<const N: usize>() -> [ConsumerSlot; N] {
-        let mut machine = Machine::new(1);
-        machine.create(1, Settings::default(), 0);
+        let mut machine = Machine::new(GroupId(1));
+        machine.create(QueueId(1), Settings::default(), 0);
         std::array::from_fn(|_| {
             let spec = ConsumerSpec {
                 passive: true,
                 ..ConsumerSpec::new(Arc::new(()), 0)
             };
-            machine.consume(1, spec, 0).expect("the queue is there")
+            machine
+                .consume(QueueId(1), spec, 0)
+                .expect("the queue is there")
         })
     }
 
@@ -292,15 +293,15 @@ mod tests {
             (1, Settle::Drop, b, 7),
             (2, Settle::Drop, b, 8),
         ] {
-            batch.settle(3, queue, how, range(slot, number));
+            batch.settle(GroupId(3), QueueId(queue), how, range(slot, number));
         }
-        let settles = &batch.group(3).settles;
+        let settles = &batch.group(GroupId(3)).settles;
         let ranges: Vec<_> = settles
             .iter()
             .map(|s| (s.range.first, s.range.count))
             .collect();
         assert_eq!(ranges, [(1, 3), (5, 1), (6, 1), (7, 1), (8, 1)]);
-        assert_eq!(batch.touched, [3]);
+        assert_eq!(batch.touched, [GroupId(3)]);
     }
 
     #[test]
@@ -309,15 +310,15 @@ mod tests {
         let gauge = MemoryGauge::default();
         let mut batch = ReadBatch::default();
         assert!(batch.is_empty());
-        batch.group(2).entry(&gauge);
-        batch.settle(2, 1, Settle::Ack, range(slot, 1));
-        batch.settle(1, 1, Settle::Ack, range(slot, 1));
-        batch.group(2).entry(&gauge);
+        batch.group(GroupId(2)).entry(&gauge);
+        batch.settle(GroupId(2), QueueId(1), Settle::Ack, range(slot, 1));
+        batch.settle(GroupId(1), QueueId(1), Settle::Ack, range(slot, 1));
+        batch.group(GroupId(2)).entry(&gauge);
         // The group's full entry is submitted ahead of the rest of the batch.
-        batch.group(2).entry.take();
-        batch.group(2).settles.clear();
-        batch.group(2).entry(&gauge);
-        assert_eq!(batch.touched, [2, 1]);
+        batch.group(GroupId(2)).entry.take();
+        batch.group(GroupId(2)).settles.clear();
+        batch.group(GroupId(2)).entry(&gauge);
+        assert_eq!(batch.touched, [2, 1].map(GroupId));
         assert!(!batch.is_empty());
     }
 
@@ -325,11 +326,11 @@ mod tests {
     fn only_used_groups_are_allocated() {
         let gauge = MemoryGauge::default();
         let mut batch = ReadBatch::default();
-        for group in [767, 256, 767, 511] {
+        for group in [767, 256, 767, 511].map(GroupId) {
             batch.group(group).entry(&gauge);
         }
         assert_eq!(batch.groups.len(), 3);
-        assert_eq!(batch.touched, [767, 256, 511]);
+        assert_eq!(batch.touched, [767, 256, 511].map(GroupId));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! A session seals a batch after submitting its parts, creates a [`Pending`] for each channel in
 //! confirm mode, and asks for the pacing of whatever no confirm covers.
 
-use leveret_storage::Location;
+use leveret_bytes::Location;
 
 use super::{Confirmed, InSession, Parts, Pending, Publisher};
 

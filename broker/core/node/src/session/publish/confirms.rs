@@ -10,9 +10,8 @@ mod by_group;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, Location};
 use leveret_queue::Message;
-use leveret_storage::Location;
 
 pub(in crate::session) use self::by_group::GroupScan;
 use super::{Mark, Parts};
@@ -296,7 +295,7 @@ mod tests {
     fn batch_waits_for_every_replicated_group() {
         let mut confirms = Confirms::default();
         let sessions = [(3, 7), (4, 2)].map(|(group, number)| InSession {
-            group,
+            group: GroupId(group),
             number,
             marks: Arc::default(),
             refused: Refused::default(),
@@ -309,12 +308,12 @@ mod tests {
         let at = Location::new(1, 64);
         assert!(
             confirms
-                .pop(at, |group| u64::from(group == 3) * 7)
+                .pop(at, |group| u64::from(group == GroupId(3)) * 7)
                 .is_none()
         );
         assert!(
             confirms
-                .pop(at, |group| u64::from(group == 4) * 2)
+                .pop(at, |group| u64::from(group == GroupId(4)) * 2)
                 .is_none()
         );
         assert!(confirms.pop(at, |_| 7).is_some());
@@ -324,7 +323,7 @@ mod tests {
     fn rejections_at_commit_become_nacks_of_their_own_channel() {
         let marks = [(0, 1, 5), (1, 2, 9), (3, 1, 6), (4, 1, 7)];
         let part = InSession {
-            group: 3,
+            group: GroupId(3),
             number: 1,
             marks: marks
                 .map(|(op, channel, tag)| Mark { op, channel, tag })

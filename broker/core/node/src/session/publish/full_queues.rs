@@ -43,7 +43,7 @@ impl Publisher {
 /// Whether a further message of the average size exceeds a limit. Only the leader knows that.
 fn is_full(queues: &Queues, queue: &QueueInfo) -> Option<bool> {
     let group = queues.group_handle(queue.group)?;
-    let depth = group.with_machine(|machine| Some(machine.queue(queue.id.0)?.view().depth))??;
+    let depth = group.with_machine(|machine| Some(machine.queue(queue.id)?.view().depth))??;
     let bytes = depth.ready_bytes + depth.ready_bytes / depth.ready.max(1);
     let settings = &queue.settings;
     Some(

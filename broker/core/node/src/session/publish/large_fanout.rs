@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_host::blocking::run_blocking;
 use leveret_queue::{EntryBuilder, Message, NewMessage};
 use leveret_topology::QueueInfo;

@@ -24,13 +24,13 @@ mod submit;
 
 use std::sync::Arc;
 
-use leveret_storage::Location;
-
 use self::large_fanout::LargeFanout;
 use self::moved::Moved;
 use self::owned_body::OwnedBody;
 use self::returns::Returns;
 use self::route_cache::RouteCache;
+use leveret_bytes::Location;
+
 use super::Sessions;
 use crate::clients::outbox::Outbox;
 use crate::queues::history_gates::Passes;

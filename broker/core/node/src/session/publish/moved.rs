@@ -3,8 +3,7 @@
 //! Its consumers keep the group that they attached in. That group's session would forward their
 //! acks, but they would then depend on the group, so the connection sends them to the present one.
 
-use leveret_cluster::GroupId;
-use leveret_queue::QueueId;
+use leveret_bytes::{GroupId, QueueId};
 
 use super::Publisher;
 use crate::session::ClientSession;

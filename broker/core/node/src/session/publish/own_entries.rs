@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
-use leveret_queue::{EntryBuilder, QueueId};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::EntryBuilder;
 use litemap::LiteMap;
 
 use super::ENTRY_BYTES_MAX;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_queue::entry::BodyBuffer;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::QueueInfo;

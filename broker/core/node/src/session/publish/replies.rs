@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::NodeId;
 use leveret_queue::Message;
 
 use super::{Pending, SentReply};
@@ -23,7 +24,7 @@ impl ClientSession {
     /// node's answer.
     pub fn send_reply(
         &mut self,
-        home: u64,
+        home: NodeId,
         token: &str,
         message: Message,
         confirm: (u16, u64),

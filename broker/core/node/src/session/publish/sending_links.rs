@@ -20,7 +20,7 @@ impl ClientSession {
         let topology = self.base.topology();
         let queue = topology.queue(&self.principal.vhost, name)?;
         let senders = &self.base.connections().senders;
-        senders.lock().add(queue.id.0, self.id);
+        senders.lock().add(queue.id, self.id);
         Some(Arc::clone(queue))
     }
 

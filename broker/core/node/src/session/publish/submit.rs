@@ -13,9 +13,8 @@
 use std::borrow::BorrowMut;
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
-use leveret_queue::{EntryBuilder, NewMessage, QueueId, SettleRange};
-use leveret_storage::Location;
+use leveret_bytes::{GroupId, Location, QueueId};
+use leveret_queue::{EntryBuilder, NewMessage, SettleRange};
 use leveret_topology::QueueInfo;
 
 use super::{ENTRY_BYTES_MAX, GroupScan, Mark, Pending};

@@ -3,7 +3,7 @@
 use std::borrow::BorrowMut;
 
 use leveret_amqp_codec::ReplyCode;
-use leveret_storage::Location;
+use leveret_bytes::Location;
 use leveret_topology::{
     Name, OwnerId, Permission, RetainedLimits, SessionChange, StoredMessage, StoredSession,
     StoredState, Will, check_exclusive_access,

@@ -15,7 +15,7 @@ pub(super) mod wills;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_storage::Location;
+use leveret_bytes::Location;
 use leveret_topology::{
     Command, Name, Permission, Resource, SessionChange, StoredSession, StoredState,
     check_exclusive_access,

@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
+use leveret_bytes::Location;
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
-use leveret_storage::Location;
 use leveret_topology::{
     Actor, Command, Name, Permission, Refusal, Resource, SessionChange, StoredSession, Topology,
     check_exclusive_access,

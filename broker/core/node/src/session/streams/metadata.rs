@@ -1,6 +1,6 @@
 //! What a connection of the stream protocol needs from the metadata, with its user's permissions.
 
-use leveret_storage::Location;
+use leveret_bytes::Location;
 use leveret_topology::{Actor, Command, Permission, Refusal, Resource, SuperStream, Topology};
 
 use crate::session::{ClientSession, Fault};

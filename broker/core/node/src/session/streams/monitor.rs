@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_topology::QueueInfo;
 
 use crate::clients::connections::streams::{ListedPublisher, ListedSubscription};
@@ -34,7 +34,7 @@ impl StreamMonitor {
     /// Makes the deletion of `stream` wake the connection. It may have happened already.
     pub fn watch(&mut self, client: &ClientSession, stream: &QueueInfo) {
         let readers = &self.parts.base.connections().readers;
-        readers.lock().add(stream.id.0, client.id);
+        readers.lock().add(stream.id, client.id);
         self.checked_version = None;
     }
 

@@ -147,9 +147,9 @@ impl StreamPublisher {
         let op = run_blocking(bytes, || {
             let entry = client.entry_of(stream);
             if !self.reference.is_empty() {
-                entry.begin_named_chunk(stream.id.0, &self.reference, chunk, predecessor);
+                entry.begin_named_chunk(stream.id, &self.reference, chunk, predecessor);
             }
-            entry.enqueue_chunk(stream.id.0, stream.name.as_bytes(), chunk, now_ms)
+            entry.enqueue_chunk(stream.id, stream.name.as_bytes(), chunk, now_ms)
         });
         if client.tap.is_some() {
             self.tap_chunk(channel, client, chunk);

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
 use leveret_body_store::{Block, BlockRequest};
-use leveret_queue::{Location, Message, Seq};
+use leveret_bytes::Location;
+use leveret_queue::{Message, Seq};
 use parking_lot::Mutex;
 
 use crate::Subscription;
@@ -210,7 +211,7 @@ impl Replay {
         let is_known = seq > run.first && run.covers(position);
         Some(BlockRequest {
             group,
-            stream: stream.id.0,
+            stream: stream.id,
             seq,
             run,
             position: if is_known { position } else { run.location },

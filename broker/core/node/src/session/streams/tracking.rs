@@ -28,7 +28,7 @@ pub fn store_offset(
     let reference = check_reference(reference)?.as_bytes();
     client
         .entry_of(&stream)
-        .store_offset(stream.id.0, reference, offset);
+        .store_offset(stream.id, reference, offset);
     Ok(())
 }
 

@@ -5,8 +5,7 @@
 use std::sync::Arc;
 
 use leveret_amqp_codec::{FieldTable, ReplyCode};
-use leveret_bytes::ClusterFeature;
-use leveret_storage::Location;
+use leveret_bytes::{ClusterFeature, Location};
 use leveret_topology::{
     Arguments, Author, ChangeBinding, Command, DeclareExchange, DeclareQueue, DeleteExchange,
     DeleteQueue, Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType, Resource,

@@ -7,7 +7,8 @@
 //! The session checks the declare with the existing durability. Replicas apply commands strictly,
 //! so nodes with different settings cannot diverge.
 
-use leveret_topology::{DeclareExchange, DeclareQueue, QueueId, RefusalCause, Resource, Topology};
+use leveret_bytes::QueueId;
+use leveret_topology::{DeclareExchange, DeclareQueue, RefusalCause, Resource, Topology};
 
 use crate::clients::pending_reply::Question;
 use crate::queues::group_choice::is_oslo_connection;

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_bytes::NodeId;
 use leveret_cluster::bootstrap::InitialMembers;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
@@ -88,7 +89,7 @@ impl ClusterFiles {
         let numbered = (1..).zip(names.names()).filter_map(|(node, name)| {
             let address = addresses.iter().find(|a| a.name == *name)?.clone();
             Some(Peer {
-                node,
+                node: NodeId(node),
                 disk_id: None,
                 address,
             })
@@ -106,7 +107,7 @@ impl ClusterFiles {
     ) -> Result<Vec<NodeAddress>, String> {
         match address_book::read(&*self.disk, &self.dir).map_err(|e| self.error(e))? {
             Some(known) => Ok(known.into_iter().map(|peer| peer.address).collect()),
-            None if identity.node == 1 => Ok(vec![own.clone()]),
+            None if identity.node == NodeId(1) => Ok(vec![own.clone()]),
             None => Err(self.error(
                 "the file `members` is missing. List the cluster's nodes in \
                  cluster_formation.classic_config.nodes for one start",
@@ -132,8 +133,9 @@ impl ClusterFiles {
     /// Opens the power-loss record, which starts a new log epoch if the machine rebooted without a
     /// clean shutdown of this node.
     pub(super) fn open_power(&self, recovered: &Recovered) -> Result<Power, String> {
-        let found =
-            (MIRRORED_TRANSIENT..GROUPS_END).filter_map(|group| recovered.raft_member(group));
+        let found = MIRRORED_TRANSIENT
+            .up_to(GROUPS_END)
+            .filter_map(|group| recovered.raft_member(group));
         let found = found.map(epoch_of).max();
         let power = Power::open(Arc::clone(&self.disk), &self.dir, &boot_id(), found)
             .map_err(|e| self.error(e))?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
 use leveret_cluster::raft::node::NodeGroup;
@@ -21,7 +22,7 @@ use crate::wiring::cluster_node::{ClusterNode, SessionService};
 #[derive(Debug, Clone)]
 pub(crate) struct Members {
     /// The ids of all nodes, including this one.
-    pub nodes: Vec<u64>,
+    pub nodes: Vec<NodeId>,
     /// The cluster is new, and this node must initialise the groups.
     pub new: bool,
 }

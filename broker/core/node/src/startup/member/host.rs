@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use leveret_bytes::NodeId;
 use leveret_cluster::address_book;
 use leveret_cluster::bootstrap::MEMBER_STARTING;
 use leveret_cluster::bootstrap::Member;
@@ -122,7 +123,7 @@ impl Host for ClusterHost {
         })
     }
 
-    fn forgotten(&self, node: u64, disk_id: u64) -> bool {
+    fn forgotten(&self, node: NodeId, disk_id: u64) -> bool {
         let Some(node_here) = self.mirror.get().and(self.node.upgrade()) else {
             return false;
         };

@@ -15,6 +15,7 @@ use bootstrap::Joining;
 use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
 use files::ClusterFiles;
 use futures_util::future::{BoxFuture, TryFutureExt};
+use leveret_bytes::NodeId;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::{NodeAddress, NodeName};
@@ -226,7 +227,7 @@ impl Member {
             nodes: known.iter().map(|peer| peer.node).collect(),
             // Only node 1 of a new cluster initialises the groups. All others have a log or
             // replicate it.
-            new: identity.node == 1 && identity.phase == Phase::Planned,
+            new: identity.node == NodeId(1) && identity.phase == Phase::Planned,
         };
         // `fresh` says only that the store has no metadata of a standalone node.
         let has_run = !fresh || recovered.has_raft(METADATA_GROUP);
@@ -260,7 +261,7 @@ impl Member {
         cluster.directory().connect(&peers, &known);
         cluster.spawn_tasks();
         tracing::info!(
-            node = identity.node,
+            node = identity.node.0,
             "member of the cluster; waiting for the others"
         );
 

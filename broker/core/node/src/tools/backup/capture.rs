@@ -54,7 +54,7 @@ impl Backup {
         }
         // Each group is unlocked as soon as it is captured.
         let captures = locked.into_iter().map(|(capture, queues)| {
-            let captured = queues.iter().filter_map(|queue| capture(queue.id.0));
+            let captured = queues.iter().filter_map(|queue| capture(queue.id));
             captured.collect()
         });
         captures.collect()

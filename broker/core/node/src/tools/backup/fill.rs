@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_replication::session::Refused;
 use leveret_topology::{Command, QueueInfo, Refusal};
@@ -105,7 +105,7 @@ impl Backup {
         let rules = vhost.map(|vhost| vhost.dedup_rules(&exchange(), queue));
         drop(topology);
         if let Some(checks) = DuplicateChecks::of(rules.unwrap_or_default()) {
-            checks.add_to(entry, &[queue.id.0], message);
+            checks.add_to(entry, &[queue.id], message);
         }
     }
 

@@ -10,7 +10,7 @@ pub(crate) mod stream_import;
 
 use std::sync::Arc;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 
 use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::{Base, MetadataLog, Queues};

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_body_store::SegmentPin;
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::{EntryBuilder, NewMessage, Replica};
 use leveret_replication::leader::ReplicatedGroup;
-use leveret_topology::{QueueId, QueueInfo, QueueType};
+use leveret_topology::{QueueInfo, QueueType};
 use parking_lot::Mutex;
 
 use super::{BackupError, Capture, await_cluster};
@@ -61,7 +61,7 @@ impl Backup {
         &self,
         wanted: impl Fn(&QueueInfo) -> bool,
         captured: &BTreeSet<GroupId>,
-    ) -> Result<BTreeMap<u64, Vec<GroupId>>, BackupError> {
+    ) -> Result<BTreeMap<NodeId, Vec<GroupId>>, BackupError> {
         let cluster = self.queues.cluster().ok_or(BackupError::Standalone)?;
         self.metadata.await_current_metadata()?;
         let groups = {
@@ -70,7 +70,7 @@ impl Backup {
             let groups: BTreeSet<GroupId> = queues.map(|queue| queue.group).collect();
             &groups - captured
         };
-        let mut plan: BTreeMap<u64, Vec<GroupId>> = BTreeMap::new();
+        let mut plan: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for group in groups {
             let node = self.choose_holder(cluster, group, &plan)?;
             plan.entry(node).or_default().push(group);
@@ -84,8 +84,8 @@ impl Backup {
         &self,
         cluster: &ClusterParts,
         group: GroupId,
-        plan: &BTreeMap<u64, Vec<GroupId>>,
-    ) -> Result<u64, BackupError> {
+        plan: &BTreeMap<NodeId, Vec<GroupId>>,
+    ) -> Result<NodeId, BackupError> {
         if let Some(missing) = cluster.majorities.missing_voters(group) {
             return Err(BackupError::GroupInMinority(
                 group,
@@ -97,8 +97,8 @@ impl Backup {
             (self.base.alarms().memory() || self.base.alarms().disk()).then(|| cluster.groups.id()),
         );
         let staying = self.base.topology().placed_group(group).cloned();
-        let stays = |id: u64| staying.as_ref().is_none_or(|g| g.voters().any(|v| v == id));
-        let rank = |id: &u64| {
+        let stays = |id: NodeId| staying.as_ref().is_none_or(|g| g.voters().any(|v| v == id));
+        let rank = |id: &NodeId| {
             let is_unfit = alarmed.contains(id) || !stays(*id);
             (is_unfit, *id != cluster.groups.id(), !plan.contains_key(id))
         };
@@ -163,7 +163,7 @@ impl Backup {
             let queue = self
                 .base
                 .topology()
-                .queue_by_id(QueueId(id))
+                .queue_by_id(id)
                 .filter(|queue| queue.group == group)
                 .cloned()?;
             let is_stream = queue.kind == QueueType::Stream;

@@ -98,7 +98,7 @@ impl<'a> StreamImport<'a> {
         messages: impl Iterator<Item = (u64, NewMessage<'m>)>,
     ) -> Result<(), StreamImportError> {
         self.check()?;
-        let (queue, mut next, mut count) = (self.stream.id.0, self.next_offset(), 0);
+        let (queue, mut next, mut count) = (self.stream.id, self.next_offset(), 0);
         let (mut entries, mut entry) = (Vec::new(), EntryBuilder::default());
         for (offset, message) in messages {
             if !(next..=OFFSET_MAX).contains(&offset) {

@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_bytes::decode_text;
-use leveret_storage::Location;
+use leveret_bytes::{Location, decode_text};
 use leveret_topology::{
     Command, Compatibility, ImportOptions, ImportPlan, Refusal, keep_passwords, loses_password,
 };

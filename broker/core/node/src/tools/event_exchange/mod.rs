@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leveret_storage::Location;
+use leveret_bytes::Location;
 use leveret_topology::{
     Command, DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, LOG_EXCHANGE, Name,
     PutVhost, Refusal,

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_bytes::QueueId;
 use leveret_host::Age;
-use leveret_topology::{QueueId, QueueInfo, Refusal};
+use leveret_topology::{QueueInfo, Refusal};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -44,7 +45,7 @@ impl Messages {
         let is_wanted = |job: &Value| job["id"] == id && job["vhost"] == vhost;
         let find = |jobs: Vec<Value>| jobs.into_iter().find(is_wanted);
         find(self.jobs.report(ALL_QUEUES, cancel.as_deref()))
-            .or_else(|| find(self.ask_all(&QueueJobs(ALL_QUEUES.0, cancel)).concat()))
+            .or_else(|| find(self.ask_all(&QueueJobs(ALL_QUEUES, cancel)).concat()))
             .ok_or_else(|| {
                 let text = format!(
                     "vhost '{vhost}' has no job '{id:.32}'. A node forgets such a job when it stops"

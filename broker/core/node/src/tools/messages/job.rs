@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use leveret_amqp_codec::ReplyCode;
 use leveret_audit::{Origin, Pending};
+use leveret_bytes::QueueId;
 use leveret_host::Age;
 use leveret_queue::{Receipt, Seq};
 use leveret_topology::{QueueInfo, QueueType, Refusal};
@@ -42,7 +43,7 @@ const RESUME_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct Plan {
     /// Identifies the job's reservations.
     pub number: u64,
-    pub queue: u64,
+    pub queue: QueueId,
     pub order: Order,
     pub destination: Option<Destination>,
     /// The destinations may drop messages for their length limits.

@@ -7,7 +7,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_topology::{QueueId, QueueInfo, QueueType, Refusal, Tenant};
+use leveret_bytes::QueueId;
+use leveret_topology::{QueueInfo, QueueType, Refusal, Tenant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -328,7 +329,7 @@ impl Messages {
         ));
         let plan = Plan {
             number,
-            queue: queue.id.0,
+            queue: queue.id,
             allows_drops: order.allow_drops,
             order,
             destination,
@@ -369,7 +370,7 @@ impl Messages {
     pub(super) fn list_jobs(&self, queue: &QueueInfo, cancel: Option<&str>) -> Vec<Value> {
         // A job that resumes and ends meanwhile is then in one of the two lists.
         let mut saved = self.saved_statuses(queue);
-        let query = QueueJobs(queue.id.0, cancel.map(str::to_owned));
+        let query = QueueJobs(queue.id, cancel.map(str::to_owned));
         let mut jobs = self.ask_all(&query).concat();
         saved.retain(|status| jobs.iter().all(|job| job["id"] != status.id));
         jobs.extend(saved.iter().map(|status| json!(status)));

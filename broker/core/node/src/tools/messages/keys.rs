@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::NodeId;
 use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
 
@@ -26,8 +27,8 @@ impl Messages {
         }
         let connections = self.base.connections();
         // Only its deliveries reveal the channel of a `basic.get` or of a cancelled consumer.
-        let query = connections.unacked.ask_for_slots(queue.id.0, slots.clone());
-        let reports = connections.channels_of_readers(queue.id.0);
+        let query = connections.unacked.ask_for_slots(queue.id, slots.clone());
+        let reports = connections.channels_of_readers(queue.id);
         let (_, deliveries) = query.finish();
         let mut found = BTreeMap::new();
         for (connection, channels) in &reports {
@@ -62,7 +63,7 @@ impl Messages {
         if holders.is_empty() {
             return BTreeMap::new();
         }
-        BTreeMap::from_iter(self.ask_all(&KeyHolders(queue.id.0, holders)).concat())
+        BTreeMap::from_iter(self.ask_all(&KeyHolders(queue.id, holders)).concat())
     }
 
     pub(super) fn list_keys(&self, queue: &QueueInfo, query: &Query) -> Result {
@@ -77,7 +78,7 @@ impl Messages {
         let wall_ms = self.base.queue_time.steady_to_wall(self.base.now_ms());
         let described = self.describe_holders(queue, &listing);
         // A node that does not answer still holds its keys.
-        let only_node = |id: Option<u64>| {
+        let only_node = |id: Option<NodeId>| {
             Some(json!({"node": self.base.topology().node(id?)?.name.to_string()}))
         };
         let holder = |it: &Holder| described.get(it).cloned().or_else(|| only_node(it.0));

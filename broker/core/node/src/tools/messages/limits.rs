@@ -6,6 +6,7 @@
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
+use leveret_bytes::QueueId;
 use leveret_topology::{Overflow, QueueInfo, QueueType, Refusal, belongs_to_exchange};
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +38,7 @@ impl Load {
 pub(super) struct LimitCheck<'a> {
     tools: &'a Messages,
     /// The length of each destination and the load that is planned for it, by queue id.
-    destinations: BTreeMap<u64, (Load, Load)>,
+    destinations: BTreeMap<QueueId, (Load, Load)>,
 }
 
 /// Whether a queue drops or dead-letters messages at a length limit.
@@ -74,7 +75,7 @@ impl<'a> LimitCheck<'a> {
         if !drops_at_limit(queue) {
             return Ok(());
         }
-        let (length, planned) = match self.destinations.entry(queue.id.0) {
+        let (length, planned) = match self.destinations.entry(queue.id) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert((self.tools.length(queue)?, Load::default())),
         };
@@ -96,7 +97,7 @@ impl<'a> LimitCheck<'a> {
 
     /// The load that is planned for a queue, or `None` if that has no limit to check.
     pub fn planned(&self, queue: &QueueInfo) -> Option<Load> {
-        let (_, planned) = self.destinations.get(&queue.id.0)?;
+        let (_, planned) = self.destinations.get(&queue.id)?;
         Some(*planned)
     }
 }

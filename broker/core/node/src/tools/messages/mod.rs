@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use leveret_amqp_codec::ReplyCode;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_bytes::ClusterFeature;
-use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
+use leveret_bytes::{ClusterFeature, QueueId};
+use leveret_topology::{Command, QueueInfo, Refusal};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -48,9 +48,9 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 
 crate::queries! {
     /// The node's jobs on a queue. It first cancels the job with this id, if there is one.
-    pub(crate) struct QueueJobs(u64, Option<String>);
+    pub(crate) struct QueueJobs(QueueId, Option<String>);
     fn answer(&self, tools: &Messages) -> Option<Vec<Value>> {
-        Some(tools.jobs.report(QueueId(self.0), self.1.as_deref()))
+        Some(tools.jobs.report(self.0, self.1.as_deref()))
     }
 
     /// The number of the node's unacknowledged deliveries from a queue, and this many of the oldest.
@@ -61,9 +61,9 @@ crate::queries! {
     }
 
     /// Describes those holders of a queue's message keys that are the node's clients.
-    pub(crate) struct KeyHolders(u64, BTreeSet<Holder>);
+    pub(crate) struct KeyHolders(QueueId, BTreeSet<Holder>);
     fn answer(&self, tools: &Messages) -> Option<Vec<(Holder, Value)>> {
-        let queue = tools.base.topology().queue_by_id(QueueId(self.0)).cloned()?;
+        let queue = tools.base.topology().queue_by_id(self.0).cloned()?;
         Some(tools.holders_here(&queue, &self.1))
     }
 }

@@ -8,9 +8,8 @@ use bytes::Bytes;
 use leveret_amqp_codec::{PropertiesRef, ReplyCode};
 use leveret_amqp10_codec::message::added::without_failures;
 use leveret_amqp10_codec::without_hidden_keys;
-use leveret_bytes::ClusterFeature;
-use leveret_cluster::GroupId;
-use leveret_queue::{EntryBuilder, FIXED_OVERHEAD_BYTES, NewMessage, QueueId, Receipt};
+use leveret_bytes::{ClusterFeature, GroupId, QueueId};
+use leveret_queue::{EntryBuilder, FIXED_OVERHEAD_BYTES, NewMessage, Receipt};
 use leveret_topology::{Budget, DedupBy, Publication, QueueInfo, QueueType, Refusal, Routing};
 use litemap::LiteMap;
 use rustc_hash::FxHashSet;
@@ -148,7 +147,7 @@ impl JobBatch {
             .iter()
             .flatten()
             .filter(|queue| drops_at_limit(queue));
-        let limited = FxHashSet::from_iter(limited.map(|queue| queue.id.0));
+        let limited = FxHashSet::from_iter(limited.map(|queue| queue.id));
         for (_, entries) in self.entries.iter_mut() {
             for (entry, _) in entries {
                 entry.make_refusable(|queue| limited.contains(&queue));

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::NodeId;
 use leveret_queue::Receipt;
-use leveret_topology::{ChangeTask, Command, QueueId, QueueInfo, Task};
+use leveret_topology::{ChangeTask, Command, QueueInfo, Task};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -27,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedJob {
     /// The id of the node that runs the job, or 0 for a standalone node.
-    pub node: u64,
+    pub node: NodeId,
     pub plan: Plan,
     pub status: Status,
     pub progress: Progress,
@@ -69,10 +70,10 @@ impl Messages {
         }
     }
 
-    pub(super) fn own_id(&self) -> u64 {
+    pub(super) fn own_id(&self) -> NodeId {
         self.queues
             .cluster()
-            .map_or(0, |cluster| cluster.groups.id())
+            .map_or(NodeId(0), |cluster| cluster.groups.id())
     }
 
     /// Replaces or deletes the task of a job, and waits until that is durable or committed.
@@ -124,16 +125,13 @@ impl Messages {
     }
 
     fn source_of(&self, saved: &SavedJob) -> Option<Arc<QueueInfo>> {
-        self.base
-            .topology()
-            .queue_by_id(QueueId(saved.plan.queue))
-            .cloned()
+        self.base.topology().queue_by_id(saved.plan.queue).cloned()
     }
 
     /// The statuses that a queue's unfinished jobs have if no node runs them.
     pub(super) fn saved_statuses(&self, queue: &QueueInfo) -> Vec<Status> {
         let all = self.saved_jobs().into_iter();
-        let of_queue = all.filter(|(_, saved)| saved.plan.queue == queue.id.0);
+        let of_queue = all.filter(|(_, saved)| saved.plan.queue == queue.id);
         let statuses = of_queue.map(|(_, mut saved)| {
             saved.status.state = INTERRUPTED;
             saved.status
@@ -149,7 +147,7 @@ impl Messages {
                 && let Some(group) = self.queues.group(queue.group)
             {
                 group.with_machine(|machine| {
-                    machine.skip_numbers(queue.id.0, saved.progress.seqs.end)
+                    machine.skip_numbers(queue.id, saved.progress.seqs.end)
                 });
             }
         }

@@ -14,7 +14,7 @@ use crate::queues::search::{Filter, Mode, Scan};
 impl Messages {
     /// The number of this node's unacknowledged deliveries from a queue, and the `limit` oldest.
     pub(super) fn unacked_here(&self, queue: &QueueInfo, limit: usize) -> Value {
-        let query = self.base.connections().unacked.ask(queue.id.0, limit);
+        let query = self.base.connections().unacked.ask(queue.id, limit);
         let reports = self
             .base
             .connections()
@@ -27,7 +27,7 @@ impl Messages {
                 None => self
                     .queues
                     .group(queue.group)?
-                    .with_machine(|it| it.unacked_seq(queue.id.0, slot, number))?,
+                    .with_machine(|it| it.unacked_seq(queue.id, slot, number))?,
             };
             let (connection, channels) = reports
                 .iter()

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
+use leveret_bytes::{Location, NodeId};
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
@@ -10,7 +11,6 @@ use leveret_cluster::power::Power;
 use leveret_cluster::raft::network::{Network, NetworkConfig};
 use leveret_cluster::repair::Standing;
 use leveret_cluster::wire::hello::Cookie;
-use leveret_storage::Location;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -30,16 +30,16 @@ static IDLE: LazyLock<Runtime> = LazyLock::new(|| {
     runtime.expect("a runtime")
 });
 
-pub(super) fn name(node: u64) -> NodeName {
+pub(super) fn name(node: NodeId) -> NodeName {
     NodeName::parse(&format!("n{node}@127.0.0.1")).expect("a name")
 }
 
-pub(super) fn config(node: u64) -> PeersConfig {
+pub(super) fn config(node: NodeId) -> PeersConfig {
     let me = Me {
         cluster: [7; 16],
         node,
-        disk_id: node,
-        boot: node,
+        disk_id: node.0,
+        boot: node.0,
         name: name(node),
     };
     PeersConfig::new(me, Cookie::new("a secret"))
@@ -49,7 +49,7 @@ impl ClusterNode {
     /// The runtime of node 1 in its fifth boot, without peers and without running Raft groups.
     pub(crate) fn for_test(node: &Node, queue_groups: u8) -> Arc<ClusterNode> {
         let _context = Handle::try_current().is_err().then(|| IDLE.enter());
-        let peers = Peers::new(config(1), Handlers::default());
+        let peers = Peers::new(config(NodeId(1)), Handlers::default());
         ClusterNode::for_test_with(node, queue_groups, peers)
     }
 
@@ -59,14 +59,21 @@ impl ClusterNode {
         let dir = Path::new("cluster");
         disk.create_dir_all(dir).expect("a folder");
         let power = Power::open(disk.clone(), dir, b"host", None).expect("a writable disk");
-        let standing = Standing::open(disk.clone(), dir, (1, 1, BOOT), Location::ZERO, false, true);
+        let standing = Standing::open(
+            disk.clone(),
+            dir,
+            (NodeId(1), 1, BOOT),
+            Location::ZERO,
+            false,
+            true,
+        );
         let identity = Identity {
             phase: Phase::Member,
             cluster: [7; 16],
             queue_groups,
-            node: 1,
+            node: NodeId(1),
             disk_id: 1,
-            name: name(1),
+            name: name(NodeId(1)),
             journal: [0; 16],
         };
         let sources = AddressSources {

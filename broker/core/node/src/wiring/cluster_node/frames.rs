@@ -3,10 +3,11 @@
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
-use leveret_bytes::{ByteReader, MemberId};
+use leveret_bytes::{ByteReader, GroupId, MemberId, NodeId, QueueId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_cluster::wire::frame::Frame;
-use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::SessionId;
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::Leader;
@@ -37,7 +38,7 @@ impl Forwarded {
         let message = ToLeader::decode(&frame.body.slice(16..))
             .map_err(|_| "malformed message from a session to a queue group's leader")?;
         let hosted = groups
-            .hosted(frame.header.group.into())
+            .hosted(GroupId(frame.header.group.into()))
             .ok_or("the frame names an unknown queue group")?;
         Ok(Forwarded {
             group: Arc::clone(&hosted.group),
@@ -61,7 +62,7 @@ pub(super) fn dispatch(
 ) -> Result<(), &'static str> {
     let (base, groups, rpc) = (&parts.base, &parts.groups, &parts.rpc);
     let (from, body) = (session.node, &frame.body);
-    let group = GroupId::from(frame.header.group);
+    let group = GroupId(frame.header.group.into());
     let mut input = ByteReader::new(body);
     match frame.header.kind {
         kind::TO_LEADER => Forwarded::decode(parts, frame)?.admit(session, base.now_ms()),
@@ -82,7 +83,10 @@ pub(super) fn dispatch(
             let session = groups
                 .session(group)
                 .ok_or("the frame names an unknown queue group")?;
-            session.pause_publishers(input.u64().or(Err(SHORT))?, input.u8().or(Err(SHORT))?);
+            session.pause_publishers(
+                QueueId(input.u64().or(Err(SHORT))?),
+                input.u8().or(Err(SHORT))?,
+            );
         }
         kind::QUIET_DELAY => match QuietClients::decode(body).ok_or(SHORT)? {
             QuietClients::Present => parts.sessions.fairness.note_quiet_peer(base.now_ms()),
@@ -91,13 +95,15 @@ pub(super) fn dispatch(
             }
             QuietClients::Poll => {}
         },
-        kind::PROPOSE => groups.propose_metadata(input.u64().or(Err(SHORT))?, body.slice(8..)),
+        kind::PROPOSE => {
+            groups.propose_metadata(LastingTerm(input.u64().or(Err(SHORT))?), body.slice(8..))
+        }
         kind::APPLIED => groups
             .proposals()
             .peer_applied(from, input.u64().or(Err(SHORT))?),
         kind::POLLED => parts
             .leases
-            .record_reported_poll(input.u64().or(Err(SHORT))?),
+            .record_reported_poll(NodeId(input.u64().or(Err(SHORT))?)),
         kind::LEADS => {
             let leader = decode_leader(from, &mut input).ok_or(SHORT)?;
             if parts.repair.takes_announcement(from) {

@@ -15,6 +15,8 @@ mod tick;
 
 use std::sync::Arc;
 
+use leveret_bytes::NodeId;
+
 pub use crate::membership::drain::DrainError;
 pub use crate::replicas::checkpoints::CheckpointError;
 pub use crate::replicas::failure_detector::FailureDetector;
@@ -39,7 +41,7 @@ impl std::fmt::Debug for ClusterNode {
 
 impl ClusterNode {
     /// This node's id.
-    pub fn id(&self) -> u64 {
+    pub fn id(&self) -> NodeId {
         self.parts.groups.id()
     }
 

@@ -6,10 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::ByteReader;
-use leveret_cluster::GroupId;
+use leveret_bytes::{ByteReader, GroupId};
 use leveret_cluster::ids::Boot;
-use leveret_cluster::raft::types::raft_term;
+use leveret_cluster::raft::types::{Term, raft_term};
 use leveret_cluster::wire::frame::Frame;
 use leveret_queue::SessionId;
 use leveret_replication::FromLeader;
@@ -46,7 +45,7 @@ enum Held {
 /// The search for one frame's references in this node's replica.
 struct Search {
     group: GroupId,
-    term: u64,
+    term: Term,
     lookup: Lookup,
     references: References,
     deadline: Instant,
@@ -174,10 +173,15 @@ impl<'a> Receiver<'a> {
         match FromLeader::decode(&frame.body.slice_ref(reply)).ok()? {
             FromLeader::Committed { .. } => Some(sequence::COMMITS),
             FromLeader::Deliver { items } => {
-                let session = self.parts.groups.session(frame.header.group.into())?;
+                let session = self
+                    .parts
+                    .groups
+                    .session(GroupId(frame.header.group.into()))?;
                 let mut queues = items.iter().map(|(key, _)| session.queue_of_consumer(*key));
                 let first = queues.next()?;
-                first.filter(|_| queues.all(|queue| queue == first))
+                first
+                    .filter(|_| queues.all(|queue| queue == first))
+                    .map(|queue| queue.0)
             }
             _ => None,
         }
@@ -201,7 +205,7 @@ impl<'a> Receiver<'a> {
 
     fn unpack(&mut self, frame: &Frame) -> Result<(), &'static str> {
         let (parts, mut input) = (self.parts, ByteReader::new(&frame.body));
-        let group = GroupId::from(frame.header.group);
+        let group = GroupId(frame.header.group.into());
         let leader = decode_leader(self.peer.node, &mut input).ok_or(SHORT)?;
         let boot = Boot(input.u64().or(Err(SHORT))?);
         let id = RequestId(input.u64().or(Err(SHORT))?);
@@ -239,11 +243,16 @@ impl<'a> Receiver<'a> {
             // Addressed to an earlier process of this node.
             return Ok(());
         }
-        if unpacked.is_complete() && !self.held.blocks(frame.header.group, sequence) {
+        if unpacked.is_complete()
+            && !self
+                .held
+                .blocks(frame.header.group, sequence.map(|queue| queue.0))
+        {
             return self.pass_on(Held::Packed(group, leader, unpacked));
         }
         let held = Held::Packed(group, leader, unpacked);
-        self.held.push(frame.header.group, sequence, held);
+        self.held
+            .push(frame.header.group, sequence.map(|queue| queue.0), held);
         Ok(())
     }
 

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_cluster::wire::hello::NodeId;
-use leveret_topology::QueueId;
+use leveret_bytes::NodeId;
 
 use crate::replicas::ids::RequestId;
 use crate::replicas::rpc::PeerRequest;
@@ -43,11 +42,11 @@ pub(super) fn handle(parts: &Parts, from: NodeId, id: RequestId, code: u8, body:
             let (history, rpc) = (Arc::clone(&parts.sessions.history), Arc::clone(rpc));
             let on_paused = move || rpc.respond(from, id, Some(Vec::new()));
             leveret_host::spawn_blocking_on(runtime, move || {
-                history.pause_for_peer(QueueId(queue), bind, on_paused)
+                history.pause_for_peer(queue, bind, on_paused)
             });
         }
         PeerRequest::ResumeHistory { queue, bind } => {
-            parts.sessions.history.resume(QueueId(queue), bind);
+            parts.sessions.history.resume(queue, bind);
             respond(Some(Vec::new()));
         }
         PeerRequest::ForcedStandalone => yes_or_no(parts.membership.answer_forced_standalone(from)),

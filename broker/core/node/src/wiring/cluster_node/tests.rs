@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use leveret_bytes::{GroupId, Location, NodeId};
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handler, Handlers, Inbound, Link, Nobody, Peer, Peers};
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_cluster::wire::frame::{Frame, Header};
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
@@ -72,13 +74,13 @@ fn member(build: impl FnOnce(&Node) -> Arc<ClusterNode>) -> Fixture {
 
 fn lead(group: &ReplicatedGroup) {
     let beginning = LeaderInit {
-        term: 1,
+        term: LastingTerm(1),
         queues: Vec::new(),
         metadata: 0,
         formed: 0,
         lives: Vec::new(),
         up: Vec::new(),
-        end: leveret_queue::Location(0),
+        end: Location(0),
         now_ms: 0,
     };
     group.become_leader(beginning, BTreeSet::new);
@@ -111,7 +113,11 @@ fn client_local_placement_prefers_groups_led_here() {
     for hosted in &cluster.raft_groups().base_groups()[..3] {
         cluster.parts.roles.handle_announcement(
             hosted.group.id(),
-            Leader { node, term, era },
+            Leader {
+                node: NodeId(node),
+                term: LastingTerm(term),
+                era,
+            },
             LinkId(1),
         );
     }
@@ -125,7 +131,10 @@ fn own_groups_are_those_of_one_class_that_the_node_leads() {
     for at in [0, 9, 12, 15] {
         lead(&cluster.raft_groups().base_groups()[at].group);
     }
-    assert_eq!(cluster.raft_groups().own_groups(false), [513, 516, 519]);
+    assert_eq!(
+        cluster.raft_groups().own_groups(false),
+        [513, 516, 519].map(GroupId)
+    );
 }
 
 /// Sends the first frame of a `session` connection.
@@ -138,15 +147,15 @@ impl Handler for Greeter {
 
     fn connected(&self, link: &Link) {
         let index = 9_u64.to_le_bytes().to_vec();
-        let pushed = link.push(Lane::Bulk, kind::APPLIED, METADATA_GROUP as u16, index);
+        let pushed = link.push(Lane::Bulk, kind::APPLIED, METADATA_GROUP.0 as u16, index);
         pushed.expect("a new connection");
     }
 }
 
-fn peer(node: u64, port: u16) -> Peer {
+fn peer(node: NodeId, port: u16) -> Peer {
     Peer {
         node,
-        disk_id: Some(node),
+        disk_id: Some(node.0),
         address: NodeAddress {
             name: name(node),
             host: "127.0.0.1".into(),
@@ -157,25 +166,32 @@ fn peer(node: u64, port: u16) -> Peer {
 
 #[tokio::test]
 async fn reconnecting_peer_counts_for_the_lease_but_not_as_connected() {
-    let [here, there] = [1, 2].map(|node| Peers::new(config(node), Handlers::default()));
+    let [here, there] = [1, 2].map(|node| Peers::new(config(NodeId(node)), Handlers::default()));
     let (reporter, reader) = (cluster_with(&here), cluster_with(&there));
     for (node, listens, dials) in [(1, &here, &there), (2, &there, &here)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         listens.listen(listener);
-        dials.set_peers([peer(node, port)]);
+        dials.set_peers([peer(NodeId(node), port)]);
     }
-    let connected = BTreeSet::from([1]);
+    let connected = BTreeSet::from([1].map(NodeId));
     let reported = async {
-        while !crate::replicas::lease::ClusterView::reach(&**reader.leases(), 1).contains(&2) {
+        while !crate::replicas::lease::ClusterView::reach(&**reader.leases(), NodeId(1))
+            .contains(&NodeId(2))
+        {
             reporter.leadership().advertise_reachability(&connected);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     let result = tokio::time::timeout(Duration::from_secs(60), reported).await;
     result.expect("a report that lists node 2");
-    assert_eq!(reader.detector().reach(1), connected);
-    assert!(!reader.detector().direct_reach(1).contains(&2));
+    assert_eq!(reader.detector().reach(NodeId(1)), connected);
+    assert!(
+        !reader
+            .detector()
+            .direct_reach(NodeId(1))
+            .contains(&NodeId(2))
+    );
     there.stop().await;
     here.stop().await;
 }
@@ -191,12 +207,12 @@ async fn new_inbound_connection_fails_earlier_requests() {
         session: service,
         ..Handlers::default()
     };
-    let here = Peers::new(config(1), handlers);
+    let here = Peers::new(config(NodeId(1)), handlers);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
     here.listen(listener);
     // Node 2 is a known peer, but dialling it fails.
-    here.set_peers([peer(2, 1)]);
+    here.set_peers([peer(NodeId(2), 1)]);
     let (sender, told) = tokio::sync::oneshot::channel();
     let on_response = Box::new(move |answer| {
         let _ = sender.send(answer);
@@ -205,15 +221,15 @@ async fn new_inbound_connection_fails_earlier_requests() {
         .parts
         .rpc
         .requests()
-        .open(2, on_response)
+        .open(NodeId(2), on_response)
         .ok()
         .expect("room");
     let handlers = Handlers {
         session: Arc::new(Greeter),
         ..Handlers::default()
     };
-    let there = Peers::new(config(2), handlers);
-    there.set_peers([peer(1, port)]);
+    let there = Peers::new(config(NodeId(2)), handlers);
+    there.set_peers([peer(NodeId(1), port)]);
     let answer = tokio::time::timeout(Duration::from_secs(20), told).await;
     assert_eq!(answer.expect("an end"), Ok(None));
     there.stop().await;
@@ -231,21 +247,24 @@ fn announcement_of_earlier_leader_is_ignored() {
         None => cluster.raft_groups().proposals().leader(),
     };
     for group in [METADATA_GROUP, MIRRORED_DURABLE] {
-        cluster
-            .parts
-            .roles
-            .handle_announcement(group, leader(3, 5), LinkId(1));
-        cluster.parts.failover.handle_peer_lost(3);
-        cluster
-            .parts
-            .roles
-            .handle_announcement(group, leader(2, 4), LinkId(2));
+        cluster.parts.roles.handle_announcement(
+            group,
+            leader(NodeId(3), LastingTerm(5)),
+            LinkId(1),
+        );
+        cluster.parts.failover.handle_peer_lost(NodeId(3));
+        cluster.parts.roles.handle_announcement(
+            group,
+            leader(NodeId(2), LastingTerm(4)),
+            LinkId(2),
+        );
         assert_eq!(known(group), None);
-        cluster
-            .parts
-            .roles
-            .handle_announcement(group, leader(3, 5), LinkId(1));
-        assert_eq!(known(group), Some(leader(3, 5)));
+        cluster.parts.roles.handle_announcement(
+            group,
+            leader(NodeId(3), LastingTerm(5)),
+            LinkId(1),
+        );
+        assert_eq!(known(group), Some(leader(NodeId(3), LastingTerm(5))));
     }
 }
 
@@ -259,16 +278,20 @@ fn leader_frames_are_accepted_after_racing_announcements() {
         .hosted(MIRRORED_DURABLE)
         .expect("a group");
     let leader = |node, term| Leader { node, term, era: 1 };
-    cluster
-        .parts
-        .roles
-        .handle_announcement(MIRRORED_DURABLE, leader(2, 6), LinkId(2));
+    cluster.parts.roles.handle_announcement(
+        MIRRORED_DURABLE,
+        leader(NodeId(2), LastingTerm(6)),
+        LinkId(2),
+    );
     // Simulates another thread that passed the check for an earlier leader just before.
-    *hosted.via.lock() = Some((leader(3, 5), (LinkId(3), LinkId::NONE)));
-    let session = SessionId { node: 2, boot: 7 };
+    *hosted.via.lock() = Some((leader(NodeId(3), LastingTerm(5)), (LinkId(3), LinkId::NONE)));
+    let session = SessionId {
+        node: NodeId(2),
+        boot: 7,
+    };
     let header = Header {
         kind: kind::FROM_LEADER,
-        group: MIRRORED_DURABLE as u16,
+        group: MIRRORED_DURABLE.0 as u16,
         ..Header::default()
     };
     let head = [6, 1, cluster.raft_groups().session_id().boot];
@@ -286,7 +309,7 @@ fn starting_or_stopping_node_declines_leadership() {
     let told = || {
         cluster
             .leadership()
-            .reachability_report(&BTreeSet::from([1, 2]))
+            .reachability_report(&BTreeSet::from([1, 2].map(NodeId)))
     };
     assert_eq!(told(), [1 | RELAYED, 2]);
     cluster.set_ready();
@@ -304,7 +327,7 @@ async fn node_with_unreadable_message_declines_leadership() {
     let told = || {
         cluster
             .leadership()
-            .reachability_report(&BTreeSet::from([1]))
+            .reachability_report(&BTreeSet::from([NodeId(1)]))
     };
     cluster.leadership().transfer_unreadable_groups().await;
     assert_eq!(told(), [1]);
@@ -327,13 +350,19 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     let cluster = cluster();
     let told = Arc::new(Mutex::new(false));
     let sender = Arc::clone(&told);
-    let command = Command::NodeDown(NodeDown { node: 3, boot: 1 });
+    let command = Command::NodeDown(NodeDown {
+        node: NodeId(3),
+        boot: 1,
+    });
     cluster
         .raft_groups()
         .proposals()
         .propose(&command, Box::new(move |_| *sender.lock() = true));
-    cluster.parts.failover.handle_peer_lost(2);
-    let session = SessionId { node: 2, boot: 7 };
+    cluster.parts.failover.handle_peer_lost(NodeId(2));
+    let session = SessionId {
+        node: NodeId(2),
+        boot: 7,
+    };
     let header = Header {
         kind: kind::APPLIED,
         ..Header::default()
@@ -341,29 +370,37 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     let body = 9_u64.to_le_bytes().to_vec().into();
     let frame = Frame { header, body };
     dispatch(&cluster.parts, session, LinkId(1), &frame).expect("a frame");
-    cluster.parts.failover.handle_inbound_closed(2);
+    cluster.parts.failover.handle_inbound_closed(NodeId(2));
     let outcome = Ok(Outcome::default());
     cluster
         .raft_groups()
         .proposals()
         .applied(10, cluster.raft_groups().session_id(), 1, outcome);
     assert!(*told.lock());
-    assert!(cluster.parts.failover.late_peers.lock().contains(&2));
+    assert!(
+        cluster
+            .parts
+            .failover
+            .late_peers
+            .lock()
+            .contains(&NodeId(2))
+    );
 }
 
 /// Node 2 may have renewed its lease through other nodes. Node 3 was given up before its removal.
 #[tokio::test]
 async fn metadata_changes_wait_for_removed_node_whose_polls_were_missed() {
-    let here = Peers::new(config(1), Handlers::default());
+    let here = Peers::new(config(NodeId(1)), Handlers::default());
     let cluster = cluster_with(&here);
-    cluster.raft_groups().proposals().peer_applied(2, 9);
-    let (forgotten, before) = (BTreeSet::from([2, 3]), [peer(2, 1), peer(3, 1)]);
+    cluster.raft_groups().proposals().peer_applied(NodeId(2), 9);
+    let forgotten = BTreeSet::from([2, 3].map(NodeId));
+    let before = [peer(NodeId(2), 1), peer(NodeId(3), 1)];
     cluster.directory().connect(&here, &before);
     cluster.membership().update_peers(&[], forgotten, &before);
     assert!(!cluster.raft_groups().proposals().is_propagated(10));
     crate::replicas::lease::AppliedHistory::default().advance(&**cluster.leases());
     assert!(!cluster.raft_groups().proposals().is_propagated(10));
-    assert!(!cluster.raft_groups().proposals().waits_for(3));
+    assert!(!cluster.raft_groups().proposals().waits_for(NodeId(3)));
     here.stop().await;
 }
 
@@ -386,7 +423,7 @@ fn conditional_delete_waits_until_every_node_has_applied_it() {
         let mut applied = DELETE_INDEX - u64::from(is_behind);
         node.metadata()
             .replace_topology(applied, topology(is_behind));
-        proposals.peer_applied(2, DELETE_INDEX - 1);
+        proposals.peer_applied(NodeId(2), DELETE_INDEX - 1);
         let principal = Principal {
             vhost: "/".into(),
             ..Principal::default()
@@ -411,7 +448,7 @@ fn conditional_delete_waits_until_every_node_has_applied_it() {
             proposals.applied(applied, cluster.raft_groups().session_id(), 1, outcome);
             assert!(waits());
         }
-        proposals.peer_applied(2, applied);
+        proposals.peer_applied(NodeId(2), applied);
         assert!(!waits());
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::NodeId;
 use leveret_cluster::peers::{PeerEvents, Peers};
 use leveret_cluster::ticks::{BEAT, next_beat, next_tick};
 use leveret_cluster::timeouts::{CONNECTION_ENDS_AFTER, METADATA_LEASE};
@@ -30,14 +31,14 @@ const _: () =
 
 /// Whether nothing needs a retry before the next beat: the metadata are idle and leased, all groups
 /// have leaders, and the nodes agree on who is reachable. `seen` is that set, and when it changed.
-fn is_calm(parts: &Parts, seen: &mut (BTreeSet<u64>, Instant)) -> bool {
+fn is_calm(parts: &Parts, seen: &mut (BTreeSet<NodeId>, Instant)) -> bool {
     let (groups, detector) = (&parts.groups, &parts.detector);
     let up = detector.up_nodes();
     if up != seen.0 {
         *seen = (up, leveret_host::now());
         return false;
     }
-    let agrees = |node: &u64| *node == groups.id() || detector.direct_reach(*node) == up;
+    let agrees = |node: &NodeId| *node == groups.id() || detector.direct_reach(*node) == up;
     seen.1.age() >= FAILOVER_PERIOD
         && !groups.proposals().has_entries_in_flight()
         && parts.leases.has_metadata_lease(parts.base.now_ms())

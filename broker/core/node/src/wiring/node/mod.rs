@@ -10,6 +10,7 @@ use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use leveret_body_store::BodyStore;
+use leveret_bytes::GroupId;
 use leveret_cluster::LogStore;
 use leveret_config::Config;
 use leveret_stats::Logins;
@@ -319,7 +320,7 @@ impl Node {
     }
 
     /// Whether this node serves the queues of a group, and runs the jobs that follow a queue.
-    pub fn runs_jobs_of_group(&self, group: leveret_cluster::GroupId) -> bool {
+    pub fn runs_jobs_of_group(&self, group: GroupId) -> bool {
         let leads = |cluster: &ClusterParts| match cluster.majorities.leader_id(group) {
             Some(leader) => leader == cluster.groups.id(),
             // The switch of a move leaves a group between two eras of the same leader.

@@ -9,7 +9,8 @@ mod target;
 
 use std::collections::BTreeSet;
 
-use leveret_queue::{Machine, MoveMark, QueueId, Seq};
+use leveret_bytes::QueueId;
+use leveret_queue::{Machine, MoveMark, Seq};
 
 pub use self::size::Bundle;
 pub use self::source::{CopyRound, Outgoing};

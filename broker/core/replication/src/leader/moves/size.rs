@@ -7,7 +7,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use leveret_body_store::live::{LiveMessages, Reference, Source};
-use leveret_queue::{Message, QueueId, QueueState, Run, RunSet, Seq, Store};
+use leveret_bytes::{Location, QueueId};
+use leveret_queue::{Message, QueueState, Run, RunSet, Seq, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::leader::ReplicatedGroup;
@@ -133,7 +134,7 @@ impl ReplicatedGroup {
         let mut parents = Vec::from_iter(0..queues.len());
         let mut live = LiveMessages::new(Source::Journal(self.id), Cow::Borrowed(&queues));
         for (location, sampled) in self.sampled_records(&queues) {
-            let location = leveret_storage::Location::from_u64(location);
+            let location = Location(location);
             // The copy reports a message that cannot be read.
             let Ok(record) = self.store.journal().read(location) else {
                 continue;

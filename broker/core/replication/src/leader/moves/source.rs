@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_body_store::{BodyStore, SegmentPin};
+use leveret_bytes::QueueId;
 use leveret_queue::capture::{CaptureReader, QueueCapture};
 use leveret_queue::entry::{EntryReader, Op, Part};
 use leveret_queue::{
-    Applied, CopyEntry, EntryBuilder, MoveMark, PartOutcome, QueueId, QueueState, Replica, RunSet,
-    Seq, SessionId, StoreError, WholeQueue,
+    Applied, CopyEntry, EntryBuilder, MoveMark, PartOutcome, QueueState, Replica, RunSet, Seq,
+    SessionId, StoreError, WholeQueue,
 };
 
 use super::size::OVERHEAD_BYTES;

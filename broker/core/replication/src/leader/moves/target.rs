@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes};
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, QueueId};
 use leveret_queue::entry::EntryReader;
-use leveret_queue::{EntryBuf, MoveMark, QueueId, QueueState, SessionId};
+use leveret_queue::{EntryBuf, MoveMark, QueueState, SessionId};
 
 use crate::leader::ReplicatedGroup;
 use crate::leader::state::LeaderState;
@@ -39,7 +39,7 @@ impl Step {
         out.put_u8(self.is_last.into());
         out.put_u32_le(self.created.len() as u32);
         for (queue, max_priority) in &self.created {
-            out.put_u64_le(*queue);
+            out.put_u64_le(queue.0);
             out.put_u8(*max_priority);
         }
         for entry in &self.entries {
@@ -59,7 +59,8 @@ impl Step {
             ..Step::default()
         };
         for _ in 0..input.count(9).ok()? {
-            step.created.push((input.u64().ok()?, input.u8().ok()?));
+            step.created
+                .push((QueueId(input.u64().ok()?), input.u8().ok()?));
         }
         while !input.is_empty() {
             let length = input.count(1).ok()?;

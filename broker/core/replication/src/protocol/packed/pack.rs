@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use leveret_body_store::sharing::sample;
+use leveret_bytes::QueueId;
 use leveret_host::blocking::run_blocking;
-use leveret_queue::{Message, QueueId};
+use leveret_queue::Message;
 use rustc_hash::FxHashMap;
 
 use super::{IN_PLACE_BYTES_MIN, INLINE, REFERENCE, REPEAT};
@@ -99,7 +100,7 @@ impl Packer {
         let (mut out, mut referenced) = (Parts::default(), Vec::new());
         let (is_get, subject) = match reply {
             FromLeader::Got { remaining, .. } => (1, *remaining),
-            _ => (0, packing.queue),
+            _ => (0, packing.queue.0),
         };
         out.writer()
             .u8(is_get)

@@ -1,13 +1,14 @@
 use bytes::Bytes;
 use leveret_body_store::sharing::ReceivedBodies;
+use leveret_bytes::QueueId;
 use leveret_queue::entry::EntryReader;
-use leveret_queue::{EntryBuilder, Message, NewMessage, QueueId};
+use leveret_queue::{EntryBuilder, Message, NewMessage};
 
 use super::*;
 use crate::protocol::{FromLeader, Item};
 
 const PLAIN: Packing = Packing {
-    queue: 1,
+    queue: QueueId(1),
     is_stream: false,
     has_replica: false,
 };
@@ -59,20 +60,23 @@ fn unpack(unpacker: &mut Unpacker, packed: &Packed) -> (Unpacked, References) {
 
 #[test]
 fn small_call_is_not_packed() {
-    assert!(!deliver(&[&message(&[1], &[0; 30_000])]).is_worth_packing(WITH_REPLICA));
+    assert!(!deliver(&[&message(&[QueueId(1)], &[0; 30_000])]).is_worth_packing(WITH_REPLICA));
 }
 
 #[test]
 fn reference_gives_the_exact_op_from_a_copy_with_another_head() {
     for size in [40_000, IN_PLACE_BYTES_MIN] {
         let body = vec![3; size];
-        let sent = deliver(&[&message(&[1], b"small"), &message(&[1], &body)]);
+        let sent = deliver(&[
+            &message(&[QueueId(1)], b"small"),
+            &message(&[QueueId(1)], &body),
+        ]);
         let packed = sent.pack(&mut Packer::default(), WITH_REPLICA);
         assert!(packed.parts.concat().len() < 256);
         let (frame, mut references) = unpack(&mut Unpacker::default(), &packed);
         references.offer(
             2,
-            &message(&[1, 2, 3, 4, 5], &body),
+            &message(&[1, 2, 3, 4, 5].map(QueueId), &body),
             &ReceivedBodies::default(),
         );
         assert_eq!(references.wanted(), None);
@@ -83,10 +87,10 @@ fn reference_gives_the_exact_op_from_a_copy_with_another_head() {
 #[test]
 fn other_content_is_refused_and_the_leader_supplies_the_message() {
     let received = ReceivedBodies::default();
-    let sent = deliver(&[&message(&[1], &[3; 40_000])]);
+    let sent = deliver(&[&message(&[QueueId(1)], &[3; 40_000])]);
     let packed = sent.pack(&mut Packer::default(), WITH_REPLICA);
     let (frame, mut references) = unpack(&mut Unpacker::default(), &packed);
-    references.offer(1, &message(&[1], &[4; 40_000]), &received);
+    references.offer(1, &message(&[QueueId(1)], &[4; 40_000]), &received);
     assert!(!frame.is_complete());
     let bodies = encode_bodies(&packed.referenced).concat().into();
     references.supply(&bodies, &received).unwrap();
@@ -96,7 +100,7 @@ fn other_content_is_refused_and_the_leader_supplies_the_message() {
 #[test]
 fn repeat_may_overtake_its_message_and_outlive_its_token() {
     let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
-    let sent = deliver(&[&message(&[1, 2], &[3; 2000])]);
+    let sent = deliver(&[&message(&[1, 2].map(QueueId), &[3; 2000])]);
     let [first, second] = [(); 2].map(|()| sent.pack(&mut packer, PLAIN));
     assert!(second.parts.concat().len() < 64);
     let (repeat, _) = unpack(&mut unpacker, &second);
@@ -115,7 +119,7 @@ fn messages_with_equal_ends_stay_apart_and_tokens_are_bounded() {
     let (mut body, mut revoked) = (vec![0; 1 << 20], 0);
     for number in 0..20 {
         body[5000] = number;
-        let sent = deliver(&[&message(&[1, 2], &body)]);
+        let sent = deliver(&[&message(&[1, 2].map(QueueId), &body)]);
         let (frame, _) = unpack(&mut unpacker, &sent.pack(&mut packer, PLAIN));
         assert_eq!(FromLeader::from_unpacked(frame), Some(sent));
         revoked = packer.excess().unwrap_or(revoked);
@@ -127,8 +131,8 @@ fn messages_with_equal_ends_stay_apart_and_tokens_are_bounded() {
 
 #[test]
 fn truncated_frame_is_refused_and_no_changed_byte_panics() {
-    let large = message(&[1, 2], &[3; 40_000]);
-    let sent = deliver(&[&large, &large, &message(&[1], b"small")]);
+    let large = message(&[1, 2].map(QueueId), &[3; 40_000]);
+    let sent = deliver(&[&large, &large, &message(&[QueueId(1)], b"small")]);
     let frame = sent
         .pack(&mut Packer::default(), WITH_REPLICA)
         .parts

@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use leveret_body_store::sharing::ReceivedBodies;
+use leveret_bytes::QueueId;
 use leveret_host::blocking::run_blocking;
-use leveret_queue::{Message, QueueId, Seq};
+use leveret_queue::{Message, Seq};
 
 use super::{IN_PLACE_BYTES_MIN, INLINE, REFERENCE, REPEAT};
 use crate::protocol::codec::{ITEM_BYTES, ItemHead, Reader};
@@ -117,7 +118,7 @@ pub struct Unpacked {
 impl Unpacked {
     /// The queue, unless the frame is a reply to `basic.get`.
     pub fn queue(&self) -> Option<QueueId> {
-        (!self.is_get).then_some(self.subject)
+        (!self.is_get).then_some(QueueId(self.subject))
     }
 
     /// The request's id, if the frame is a reply to `basic.get`.

@@ -15,8 +15,8 @@ mod switch;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_cluster::GroupId;
-use leveret_queue::{ConsumerSlot, QueueId};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::ConsumerSlot;
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
@@ -172,12 +172,16 @@ mod tests {
     fn consumer_of_a_deleted_queue_stays_in_the_group_to_which_that_has_moved() {
         let (queue, first_group, last_group) = (7, 256, 290);
         let forwarding = Arc::new(Forwarding::default());
-        forwarding.table.write().queues.insert(queue, last_group);
+        forwarding
+            .table
+            .write()
+            .queues
+            .insert(QueueId(queue), GroupId(last_group));
         forwarding.version.store(1, Ordering::Release);
         let slot = ConsumerSlot::from_key(1);
-        let _registration = forwarding.register(slot.key(), queue);
-        forwarding.forget(queue);
-        let group = forwarding.group_of_consumer(slot, queue, first_group);
-        assert_eq!(group, last_group);
+        let _registration = forwarding.register(slot.key(), QueueId(queue));
+        forwarding.forget(QueueId(queue));
+        let group = forwarding.group_of_consumer(slot, QueueId(queue), GroupId(first_group));
+        assert_eq!(group, GroupId(last_group));
     }
 }

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use leveret_cluster::{GroupId, Notify};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_cluster::Notify;
 use leveret_queue::entry::EntryReader;
-use leveret_queue::{EntryBuf, QueueId, SettleRange, select_queues};
+use leveret_queue::{EntryBuf, SettleRange, select_queues};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Forwarding;

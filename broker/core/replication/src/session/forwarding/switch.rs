@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::GroupId;
-use leveret_queue::{QueueId, select_queues};
+use leveret_bytes::{GroupId, QueueId};
+use leveret_queue::select_queues;
 
 use super::invariants::Holdings;
 use super::split::{Split, queues_of_batch};

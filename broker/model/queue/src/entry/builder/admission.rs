@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
@@ -12,7 +13,7 @@ use crate::entry::{
     HAS_REFUSED, HAS_STATES, HEADER, HandOn, KIND_CHUNK, KIND_ENQUEUE, MESSAGE_HEADER, Op,
     REFUSABLE, REFUSED, RESTORES, chunk, u16_at, u32_at,
 };
-use crate::{QueueId, Seq, overhead};
+use crate::{Seq, overhead};
 
 /// A queue's decision on a message at admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -53,10 +53,12 @@ impl EntryBuilder {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::QueueId;
+
     use super::*;
     use crate::NewMessage;
 
-    fn entry_of(routes: &[&[u64]]) -> EntryBuilder {
+    fn entry_of(routes: &[&[QueueId]]) -> EntryBuilder {
         let mut entry = EntryBuilder::default();
         for queues in routes {
             let message = NewMessage {
@@ -76,8 +78,14 @@ mod tests {
 
     #[test]
     fn joined_entry_equals_one_that_got_all_messages() {
-        let many = Vec::from_iter(1..=12);
-        let routes: [&[u64]; 5] = [&[5], &[7, 5], &many, &[], &[40, 7]];
+        let many = Vec::from_iter((1..=12).map(QueueId));
+        let routes: [&[QueueId]; 5] = [
+            &[QueueId(5)],
+            &[7, 5].map(QueueId),
+            &many,
+            &[],
+            &[40, 7].map(QueueId),
+        ];
         for cut in 0..=routes.len() {
             let mut joined = entry_of(&routes[..cut]);
             joined.append(&entry_of(&routes[cut..]));
@@ -87,10 +95,10 @@ mod tests {
 
     #[test]
     fn entry_with_another_op_or_a_flag_cannot_be_joined() {
-        let mut with_op = entry_of(&[&[1]]);
+        let mut with_op = entry_of(&[&[QueueId(1)]]);
         assert!(with_op.has_only_messages());
-        with_op.deliver(1, 1);
-        let mut with_flag = entry_of(&[&[1]]);
+        with_op.deliver(QueueId(1), 1);
+        let mut with_flag = entry_of(&[&[QueueId(1)]]);
         with_flag.count_overhead();
         assert!(!with_op.has_only_messages() && !with_flag.has_only_messages());
     }

@@ -89,6 +89,8 @@ impl EntryBuilder {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::QueueId;
+
     use super::*;
     use crate::NewMessage;
 
@@ -104,7 +106,7 @@ mod tests {
             time_ms: 1,
         };
         let mut entry = EntryBuilder::with_capacity(capacity);
-        entry.enqueue(&[7], &message, true);
+        entry.enqueue(&[QueueId(7)], &message, true);
         entry
     }
 

@@ -1,7 +1,8 @@
 //! Divides an entry whose queues are in several groups: after a move, and for a transaction.
 
+use leveret_bytes::QueueId;
+
 use super::EntryBuilder;
-use crate::QueueId;
 use crate::entry::{COPIES, DUPLICATE, HEADER, MESSAGE_HEADER, OP_HEADER, chunk, u16_at, u32_at};
 
 impl EntryBuilder {

@@ -1,7 +1,8 @@
 //! The parts of an entry that serve a [handover](crate::handover).
 
+use leveret_bytes::QueueId;
+
 use super::EntryBuilder;
-use crate::QueueId;
 use crate::entry::{
     DELIVER_NOTES, DELIVER_PIECE, HAS_PIECES, HEADER, KEEPS_WATERMARK, KIND_DELIVER, KIND_ENQUEUE,
     MESSAGE_HEADER, u16_at, u32_at,

@@ -85,11 +85,13 @@ impl EntryBuilder {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::QueueId;
+
     use super::*;
     use crate::entry::BatchBuilder;
     use crate::{NewMessage, SessionId};
 
-    fn sent(queues: &[u64]) -> Bytes {
+    fn sent(queues: &[QueueId]) -> Bytes {
         let body: Vec<u8> = (0..20_001).map(|at| (at % 251) as u8).collect();
         let message = NewMessage {
             exchange: b"e",
@@ -109,7 +111,7 @@ mod tests {
     #[test]
     fn admission_without_the_content_gives_the_same_batch() {
         for (count, passes_on) in (1..=5).flat_map(|count| [(count, false), (count, true)]) {
-            let sent = sent(&[1, 2, 3, 4, 5][..count]);
+            let sent = sent(&[1, 2, 3, 4, 5].map(QueueId)[..count]);
             let mut whole = EntryBuilder::reopen(sent.to_vec()).unwrap();
             let mut shared = EntryBuilder::reopen_shared(sent).unwrap();
             assert!(shared.buf.len() <= 64 && shared.len() == whole.len());
@@ -119,7 +121,7 @@ mod tests {
                 if passes_on {
                     entry.record_passed_on(&[(0, 0)]);
                 }
-                entry.ttl(1, 1, Some(5));
+                entry.ttl(QueueId(1), 1, Some(5));
             }
             let [mut expected, mut batch] = [(); 2].map(|()| BatchBuilder::default());
             expected.entry(SessionId::FILLER, 1, &whole.finish(None));
@@ -130,7 +132,7 @@ mod tests {
 
     #[test]
     fn malformed_entry_is_refused_as_a_copied_one_is() {
-        let sent = sent(&[1]);
+        let sent = sent(&[QueueId(1)]);
         for at in 0..64 {
             let mut bytes = sent.to_vec();
             bytes[at] ^= 0xf8;

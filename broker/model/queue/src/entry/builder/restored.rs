@@ -4,7 +4,7 @@
 //! are stored together or not at all. Admission writes the message's sequence number into them. The
 //! number stays 0, which no message has, if the queue does not take the message.
 
-use leveret_bytes::ByteReader;
+use leveret_bytes::{ByteReader, QueueId};
 
 use super::EntryBuilder;
 use crate::amendment::Amendment;
@@ -18,7 +18,7 @@ use crate::handover::{Notes, records};
 use crate::message_state::{MessageState, Standing};
 use crate::queue::stream::number_after_loss;
 use crate::streams::tracking::Change;
-use crate::{NewMessage, QueueId, Seq};
+use crate::{NewMessage, Seq};
 
 /// The offsets of a Return op's slot and first sequence number, and of an Enqueue op's deaths.
 const SLOT_AT: usize = 8;

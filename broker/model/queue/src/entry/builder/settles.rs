@@ -1,11 +1,13 @@
 //! Writing Settle ops.
 
+use leveret_bytes::QueueId;
+
 use super::EntryBuilder;
+use crate::Seq;
 use crate::entry::{
     KIND_SETTLE, RANGE_BYTES, RANGE_WITH_OVERHEAD_BYTES, SETTLE_HAS_OVERHEAD, SettledRange, u32_at,
     u64_at,
 };
-use crate::{QueueId, Seq};
 
 impl EntryBuilder {
     /// Adds a settled message: `bytes` is its body's length. Neighbours are merged into ranges.

@@ -12,10 +12,10 @@
 //! After admission, a Duplicate record in `PUBLISHES` has in its key the id that the publisher had
 //! reached before the entry.
 
+use leveret_bytes::QueueId;
 use leveret_stream_codec::NewChunk;
 
 use super::{EntryBuilder, NewMessage};
-use crate::QueueId;
 use crate::dedup::{Key, Scope};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{EntryReader, HEADER, MESSAGE_HEADER, Message, Op, u32_at, u64_at};

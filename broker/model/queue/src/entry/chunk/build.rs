@@ -3,15 +3,16 @@
 use std::ops::Range;
 
 use leveret_amqp10_codec::store_verbatim;
+use leveret_bytes::QueueId;
 use leveret_stream_codec::{NewChunk, StoredChunk};
 
 use super::{set_window, window};
+use crate::Seq;
 use crate::entry::{
     BodyBuffer, EntryBuilder, FLAG_AGAIN, FLAG_PERSISTENT, HEADER, KIND_CHUNK,
     KIND_RELOCATED_CHUNK, MESSAGE_HEADER, Message, RESTORES, pad8,
 };
 use crate::overhead::FIXED_OVERHEAD_BYTES;
-use crate::{QueueId, Seq};
 
 /// A chunk outside an entry, as a backup has it.
 #[derive(Clone, Debug)]
@@ -54,7 +55,7 @@ impl SavedChunk<'_> {
     /// Its messages.
     pub fn views(&self) -> impl Iterator<Item = Message> + use<> {
         let mut entry = EntryBuilder::default();
-        entry.put_chunk(0, None, self);
+        entry.put_chunk(QueueId(0), None, self);
         Message::new(entry.finish(None), HEADER as u32).views()
     }
 }

@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::QueueId;
 use leveret_stream_codec::StoredChunk;
 
 pub(super) use self::build::OpenChunk;
@@ -24,7 +25,7 @@ use super::batch::entries;
 use super::{
     EntryError, EntryReader, KIND_CHUNK, KIND_ENQUEUE, KIND_RELOCATED_CHUNK, Message, u16_at,
 };
-use crate::{QueueId, Seq};
+use crate::Seq;
 
 /// The position in a chunk op of the window's first record, which its length follows.
 const WINDOW_AT: usize = 20;

@@ -1,6 +1,8 @@
 //! Waiting dead letters as a part of their queue's backlog: their counts, their place on disk, and
 //! their removal by a request or by the length limit.
 
+use leveret_bytes::{Location, QueueId};
+
 use super::Dead;
 use super::line::{Line, Reader};
 use crate::account::Reason;
@@ -11,7 +13,7 @@ use crate::queue::expiry::Quota;
 use crate::queue::length::Length;
 use crate::queue::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{DeadReason, Location, Message, Obstacle, Overflow, QueueId, Run, RunSet, Seq};
+use crate::{DeadReason, Message, Obstacle, Overflow, Run, RunSet, Seq};
 use crate::{Store, StoreError};
 
 /// The stuck letters of a queue that have the same history.

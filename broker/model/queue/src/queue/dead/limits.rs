@@ -4,10 +4,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_bytes::QueueId;
+
 use crate::queue::Ctx;
 use crate::ready::Hot;
 use crate::tenant::{Budget, Budgets, Tenant, TenantCharge};
-use crate::{Message, QueueId, Store};
+use crate::{Message, Store};
 
 /// The default limit on the bytes of one queue's in-flight dead letters.
 const BYTES_MAX: u64 = 8 << 20;

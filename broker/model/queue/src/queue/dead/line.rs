@@ -10,10 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use leveret_bytes::{Location, QueueId};
+
 use crate::handover::letters::{LetterState, Size};
 use crate::ready::{Hot, read_run};
 use crate::seq_map::SeqMap;
-use crate::{Location, Obstacle, QueueId, Run, RunSet, Seq, Store, StoreError, Stored};
+use crate::{Obstacle, Run, RunSet, Seq, Store, StoreError, Stored};
 
 /// The first and the longest backoff.
 const RETRY_MS_MIN: u64 = 20;

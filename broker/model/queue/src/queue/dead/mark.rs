@@ -12,10 +12,12 @@ use std::hash::Hasher;
 
 use fnv::FnvHasher;
 
+use leveret_bytes::QueueId;
+
 use super::LetterState;
+use crate::DeadReason;
 use crate::queue::Ctx;
 use crate::ready::Hot;
-use crate::{DeadReason, QueueId};
 
 const MARK: u32 = 1 << 31;
 const REASON_BITS: u32 = 3;

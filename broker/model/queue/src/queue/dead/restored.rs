@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 
+use leveret_bytes::Location;
+
 use super::line::{Line, Place};
 use super::{LetterState, TargetFilter, mark, marked};
 use crate::account::Reason;
@@ -12,7 +14,7 @@ use crate::handover::letters::{LoggedLine, LoggedLines};
 use crate::handover::records;
 use crate::history::{Event, is_observed, report};
 use crate::queue::{Ctx, Queue};
-use crate::{Location, QueueState, RunSet, Seq, StoreError};
+use crate::{QueueState, RunSet, Seq, StoreError};
 
 /// The most marked messages that one read serves.
 const READ_MAX: usize = 512;
@@ -52,7 +54,7 @@ impl Queue {
             let mut size = line.size();
             if exported {
                 for hot in line.unstored.values() {
-                    seqs.insert(hot.seq, Location::START);
+                    seqs.insert(hot.seq, Location::ZERO);
                 }
             } else {
                 seqs = seqs.into_journaled();

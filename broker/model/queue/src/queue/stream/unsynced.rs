@@ -1,9 +1,11 @@
 //! Keeps a standalone node's stream from delivering messages that a crash can still lose. Their
 //! publisher would resend them, and a consumer would then get them at two offsets.
 
+use leveret_bytes::{Location, QueueId};
+
 use super::Stream;
+use crate::Seq;
 use crate::queue::{Ctx, Queue};
-use crate::{Location, QueueId, Seq};
 
 /// The most records that a stream tells apart. Further ones join the last.
 const RECORDS_MAX: usize = 256;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use leveret_queue::{Effects, Machine, QueueId, Seq, SessionId};
+use leveret_bytes::QueueId;
+use leveret_queue::{Effects, Machine, Seq, SessionId};
 
 use super::{GROUP, NODES, World, settings};
 

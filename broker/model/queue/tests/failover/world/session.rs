@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use leveret_queue::{Delivery, QueueId, Seq, SessionId, Settle, SettleCause, SettledRange};
+use leveret_bytes::{NodeId, QueueId};
+use leveret_queue::{Delivery, Seq, SessionId, Settle, SettleCause, SettledRange};
 
 use super::Key;
 use crate::failover::oracle::Oracle;
@@ -36,7 +37,7 @@ impl Session {
     pub fn new(node: usize, boot: u64) -> Self {
         Session {
             id: SessionId {
-                node: node as u64 + 1,
+                node: NodeId(node as u64 + 1),
                 boot,
             },
             next_number: 1,

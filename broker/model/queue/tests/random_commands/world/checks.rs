@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use leveret_queue::{Link, QueueId, QueueState, Seq};
+use leveret_bytes::QueueId;
+use leveret_queue::{Link, QueueState, Seq};
 
 use super::World;
 use crate::common::model::{Key, Model, Place, Taker};

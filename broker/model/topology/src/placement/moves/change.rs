@@ -1,13 +1,13 @@
 //! The commands that request, start, switch and abort moves.
 
-use leveret_bytes::ClusterFeature;
+use leveret_bytes::{ClusterFeature, GroupId, NodeId, QueueId};
 use serde::{Deserialize, Serialize};
 
 use super::{
     Destination, GroupHistory, MOVE_QUEUES_MAX, MoveObstacle, MovePlan, MoveTarget, OpenMove,
     ReplicaChoice, SHARING_QUEUES_MAX,
 };
-use crate::model::{QueueId, QueueInfo};
+use crate::model::QueueInfo;
 use crate::outcome::Outcome;
 use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT, ReplicaClass};
 use crate::refusal::Refusal;
@@ -20,9 +20,9 @@ pub enum MoveChange {
     /// Chooses the replicas of these queues.
     Choose(Vec<QueueId>, ReplicaChoice),
     /// Sends each queue to another group of its class.
-    Assign(Vec<(QueueId, u32)>),
+    Assign(Vec<(QueueId, GroupId)>),
     /// Gives the class of this placed group a further group, unless it has all that it may have.
-    Widen(u32),
+    Widen(GroupId),
     /// Records the [target](super::Wish::target) of those of `queues` that lack one and ask for
     /// `class`. It needs cluster version 10.
     Direct {
@@ -36,9 +36,9 @@ pub enum MoveChange {
     /// Opens a move for those of `queues` that have the same destination as the first.
     Start {
         /// The group of the queues.
-        source: u32,
+        source: GroupId,
         /// The target if the queues are to be on every node. `source` stands for none.
-        base: u32,
+        base: GroupId,
         /// See [`OpenMove::token`].
         token: u64,
         /// The queues.
@@ -56,7 +56,7 @@ pub enum MoveChange {
         /// The move's id.
         id: u64,
         /// The node, the boot number and the last applied batch of each session of the source.
-        cut: Vec<(u64, u64, u64)>,
+        cut: Vec<(NodeId, u64, u64)>,
     },
     /// Closes the move with this id, and leaves its queues in the source.
     Abort(u64, MoveObstacle),
@@ -64,22 +64,22 @@ pub enum MoveChange {
     /// before either group serves.
     Recover {
         /// The group that the metadata name.
-        source: u32,
+        source: GroupId,
         /// The group that has the messages.
-        target: u32,
+        target: GroupId,
         /// The queues.
         queues: Vec<QueueId>,
     },
 }
 
-pub(super) fn is_durable(group: u32) -> bool {
+pub(super) fn is_durable(group: GroupId) -> bool {
     group < PLACED_DURABLE.end
 }
 
 impl Topology {
     /// Whether a queue's destination has a group that is in no move, or can get one. `base` is as
     /// in [`MoveChange::Start`].
-    pub fn can_start_move(&self, queue: &QueueInfo, base: u32) -> bool {
+    pub fn can_start_move(&self, queue: &QueueInfo, base: GroupId) -> bool {
         let is_free = |group| self.table.moves.of_group(group).is_none();
         is_free(queue.group)
             && match self.destination_of(queue) {
@@ -180,7 +180,7 @@ impl Topology {
     }
 
     /// Whether two groups have the same class and durability.
-    pub(super) fn are_alike(&self, group: u32, other: u32) -> bool {
+    pub(super) fn are_alike(&self, group: GroupId, other: GroupId) -> bool {
         let is_placed = |id| PLACED_DURABLE.contains(&id) || PLACED_TRANSIENT.contains(&id);
         is_durable(group) == is_durable(other)
             && is_placed(group) == is_placed(other)
@@ -190,7 +190,7 @@ impl Topology {
     fn start_move(
         &mut self,
         id: u64,
-        (source, base): (u32, u32),
+        (source, base): (GroupId, GroupId),
         token: u64,
         queues: &[QueueId],
         plan: Option<&MovePlan>,
@@ -251,7 +251,7 @@ impl Topology {
         Ok(())
     }
 
-    fn history(&mut self, group: u32) -> &mut GroupHistory {
+    fn history(&mut self, group: GroupId) -> &mut GroupHistory {
         let generation = self.formed(group).map_or(0, |formed| formed.generation);
         self.table
             .moves
@@ -266,9 +266,9 @@ impl Topology {
 
     fn switch(
         &mut self,
-        (from, to): (u32, u32),
+        (from, to): (GroupId, GroupId),
         queues: &[QueueId],
-        cut: &[(u64, u64, u64)],
+        cut: &[(NodeId, u64, u64)],
         outcome: &mut Outcome,
     ) {
         let source = self.history(from);
@@ -314,9 +314,12 @@ impl Topology {
     }
 
     /// A placed group that has no queue and expects none, for a class that finds no unused id.
-    pub(in crate::placement) fn unused_group(&self, mut ids: std::ops::Range<u32>) -> Option<u32> {
+    pub(in crate::placement) fn unused_group(
+        &self,
+        ids: std::ops::Range<GroupId>,
+    ) -> Option<GroupId> {
         let moves = &self.table.moves;
-        let is_unused = |id: &u32| {
+        let is_unused = |id: &GroupId| {
             self.queues_in(*id) == 0
                 && moves.of_group(*id).is_none()
                 && moves
@@ -324,6 +327,9 @@ impl Topology {
                     .values()
                     .all(|wish| wish.group.or(wish.target) != Some(*id))
         };
-        ids.find(is_unused).filter(|_| self.has_moves())
+        ids.start
+            .up_to(ids.end)
+            .find(is_unused)
+            .filter(|_| self.has_moves())
     }
 }

@@ -14,13 +14,13 @@ mod wishes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use serde::{Deserialize, Serialize};
 
 pub use self::change::MoveChange;
 pub use self::outlook::Outlook;
 pub use self::plan::{MovePlan, MoveTarget};
 pub use self::wishes::{Destination, ReplicaChoice};
-use crate::model::QueueId;
 use crate::state::Topology;
 
 /// The most queues that one move carries.
@@ -39,11 +39,11 @@ pub struct Wish {
     /// The group that `rebalance` has chosen, or the durable group of a queue that is to become
     /// durable. Otherwise any group of the requested class will do.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub group: Option<u32>,
+    pub group: Option<GroupId>,
     /// The group that the metadata leader has planned. It holds while that group has the requested
     /// class. The queue's own group stands for none: the source's leader then chooses.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub target: Option<u32>,
+    pub target: Option<GroupId>,
     /// Why the move cannot start, or why its last attempt was aborted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<MoveObstacle>,
@@ -76,9 +76,9 @@ pub struct OpenMove {
     /// The index of the command that started it.
     pub id: u64,
     /// The group that serves the queues.
-    pub source: u32,
+    pub source: GroupId,
     /// The group that gets the copy.
-    pub target: u32,
+    pub target: GroupId,
     /// A random number by which the proposer recognises its move.
     pub token: u64,
     /// The queues, in ascending order. Some may have been deleted since.
@@ -97,7 +97,7 @@ pub struct GroupHistory {
     /// The number of switches with this group as source or target.
     pub switches: u32,
     /// By node: its boot number, and its last batch that the group applied before queues left.
-    pub cut: BTreeMap<u64, (u64, u64)>,
+    pub cut: BTreeMap<NodeId, (u64, u64)>,
     /// The auto-delete queues that have arrived in the group's current generation.
     pub arrived: BTreeSet<QueueId>,
     /// The range of 2^40 sequence numbers with which the current generation began.
@@ -120,7 +120,7 @@ pub struct Moves {
     #[serde(skip_serializing_if = "is_zero")]
     pub released_bytes: u64,
     /// The groups that have taken part in a move.
-    pub groups: BTreeMap<u32, GroupHistory>,
+    pub groups: BTreeMap<GroupId, GroupHistory>,
     /// The replicas that an operator has chosen for single queues.
     choices: BTreeMap<QueueId, ReplicaChoice>,
 }
@@ -138,7 +138,7 @@ impl Moves {
     }
 
     /// The open move that has `group` as its source or target.
-    pub fn of_group(&self, group: u32) -> Option<&OpenMove> {
+    pub fn of_group(&self, group: GroupId) -> Option<&OpenMove> {
         self.open
             .iter()
             .find(|open| open.source == group || open.target == group)
@@ -172,7 +172,7 @@ impl Moves {
     }
 
     /// The number of switches that a group has taken part in.
-    pub fn switches(&self, group: u32) -> u32 {
+    pub fn switches(&self, group: GroupId) -> u32 {
         self.groups
             .get(&group)
             .map_or(0, |history| history.switches)
@@ -186,7 +186,7 @@ impl Moves {
         Some(open)
     }
 
-    pub(crate) fn forget_queue(&mut self, queue: QueueId, group: u32) {
+    pub(crate) fn forget_queue(&mut self, queue: QueueId, group: GroupId) {
         self.wishes.remove(&queue);
         self.choices.remove(&queue);
         if let Some(history) = self.groups.get_mut(&group) {
@@ -195,7 +195,7 @@ impl Moves {
     }
 
     /// Aborts the move of a group that starts a new generation: its fence or its copy may be lost.
-    pub(crate) fn group_recreated(&mut self, group: u32) {
+    pub(crate) fn group_recreated(&mut self, group: GroupId) {
         if let Some(id) = self.of_group(group).map(|open| open.id) {
             self.close(id);
         }

@@ -1,5 +1,7 @@
 //! The placement as it will be once the moves that have a target have ended.
 
+use leveret_bytes::GroupId;
+
 use super::MoveTarget;
 use super::change::is_durable;
 use crate::placement::{GroupTable, PlacementChange, ReplicaClass};
@@ -47,11 +49,11 @@ impl Outlook {
     /// cannot be created.
     pub fn move_queues(
         &mut self,
-        source: u32,
+        source: GroupId,
         queues: usize,
         class: Option<&ReplicaClass>,
         target: &MoveTarget,
-    ) -> Option<u32> {
+    ) -> Option<GroupId> {
         let group = self.0.group_for(0, class, is_durable(source), target)?;
         self.0.table.count_queue(source, -(queues as i64));
         self.0.table.count_queue(group, queues as i64);

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::{GroupId, NodeId, QueueId};
 use serde::{Deserialize, Serialize};
 
 use super::Destination;
 use super::change::is_durable;
-use crate::model::QueueId;
 use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT, ReplicaClass};
 use crate::refusal::Refusal;
 use crate::state::Topology;
@@ -19,9 +19,9 @@ use crate::state::Topology;
 #[serde(rename_all = "snake_case")]
 pub enum MoveTarget {
     /// An existing group.
-    Group(u32),
+    Group(GroupId),
     /// A new group on these nodes, its first leader first.
-    New(Vec<u64>),
+    New(Vec<NodeId>),
 }
 
 /// A planner's decision to start a move.
@@ -52,8 +52,8 @@ impl Topology {
         &self,
         class: &ReplicaClass,
         durable: bool,
-        source: u32,
-    ) -> (Vec<u32>, bool) {
+        source: GroupId,
+    ) -> (Vec<GroupId>, bool) {
         let resized = self.resized_groups();
         let groups = self.groups_of(class, durable).map(|(id, _)| id);
         let groups = groups.filter(|id| *id != source && !resized.contains(id));
@@ -62,7 +62,8 @@ impl Topology {
         } else {
             PLACED_TRANSIENT
         };
-        let has_id = self.placed_group(ids.end - 1).is_none() || self.unused_group(ids).is_some();
+        let has_id =
+            self.placed_group(GroupId(ids.end.0 - 1)).is_none() || self.unused_group(ids).is_some();
         (groups.collect(), has_id)
     }
 
@@ -72,8 +73,8 @@ impl Topology {
         &self,
         class: &ReplicaClass,
         durable: bool,
-        unfitness: &dyn Fn(u64) -> u8,
-    ) -> Vec<u64> {
+        unfitness: &dyn Fn(NodeId) -> u8,
+    ) -> Vec<NodeId> {
         self.ranked_nodes(class, durable, unfitness)
     }
 
@@ -81,10 +82,10 @@ impl Topology {
     pub(super) fn planned_target(
         &mut self,
         id: u64,
-        source: u32,
+        source: GroupId,
         destination: &Destination,
         plan: &MovePlan,
-    ) -> Result<u32, Refusal> {
+    ) -> Result<GroupId, Refusal> {
         let outdated = || Refusal::precondition("the plan of the move is outdated");
         let moves = &self.table.moves;
         if plan.revision != moves.revision || moves.of_group(source).is_some() {
@@ -113,7 +114,7 @@ impl Topology {
         class: Option<&ReplicaClass>,
         durable: bool,
         target: &MoveTarget,
-    ) -> Option<u32> {
+    ) -> Option<GroupId> {
         match target {
             MoveTarget::Group(group) => Some(*group),
             MoveTarget::New(nodes) => {

@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::{GroupId, QueueId};
+
 use super::{MOVE_QUEUES_MAX, MoveChange};
-use crate::model::QueueId;
 use crate::state::Topology;
 
 impl Topology {
     /// The changes that give each queue to the group with its newest messages. `stored` has the
     /// group, the id and the next sequence number of each queue in the node's replicas.
-    pub fn recoveries(&self, stored: &[(u32, QueueId, u64)]) -> Vec<MoveChange> {
+    pub fn recoveries(&self, stored: &[(GroupId, QueueId, u64)]) -> Vec<MoveChange> {
         let mut newest = BTreeMap::new();
         for &(group, id, next_seq) in stored {
             if let Some(queue) = self.queue_by_id(id) {

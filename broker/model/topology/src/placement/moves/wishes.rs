@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
+use leveret_bytes::{ClusterFeature, GroupId, QueueId};
 use serde::{Deserialize, Serialize};
 
 use super::Wish;
 use super::change::is_durable;
-use crate::model::{Arguments, Marks, QueueId, QueueInfo};
+use crate::model::{Arguments, Marks, QueueInfo};
 use crate::ops::ending::is_ownerless;
 use crate::placement::{ReplicaClass, ReplicaRequest};
 use crate::policy::Effective;
@@ -31,7 +31,7 @@ pub enum ReplicaChoice {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Destination {
     /// In this group.
-    Group(u32),
+    Group(GroupId),
     /// In any base group.
     Everywhere,
     /// In any group of this class.
@@ -40,7 +40,7 @@ pub enum Destination {
 
 impl Destination {
     /// Whether the groups to which queues of `source` move for this destination are durable.
-    pub fn is_durable(&self, source: u32) -> bool {
+    pub fn is_durable(&self, source: GroupId) -> bool {
         match self {
             Destination::Group(group) => is_durable(*group),
             Destination::Everywhere | Destination::Class(_) => is_durable(source),
@@ -140,11 +140,11 @@ impl Topology {
         !self.nodes.is_empty() && ClusterFeature::QueueMoves.is_on(self)
     }
 
-    pub(super) fn class_in(&self, group: u32) -> Option<&ReplicaClass> {
+    pub(super) fn class_in(&self, group: GroupId) -> Option<&ReplicaClass> {
         self.placed_group(group).map(|placed| &placed.class)
     }
 
-    pub(super) fn is_at(&self, group: u32, destination: &Destination) -> bool {
+    pub(super) fn is_at(&self, group: GroupId, destination: &Destination) -> bool {
         match destination {
             Destination::Group(chosen) => group == *chosen,
             Destination::Everywhere => self.class_in(group).is_none(),
@@ -222,7 +222,7 @@ impl Topology {
     }
 
     /// The groups to which `add_member` or `delete_member` has given another size than their class has.
-    pub(super) fn resized_groups(&self) -> Vec<u32> {
+    pub(super) fn resized_groups(&self) -> Vec<GroupId> {
         let resized = self
             .placed_groups()
             .filter(|(_, group)| group.rules.extra > 0 || group.is_reduced());
@@ -248,7 +248,7 @@ impl Topology {
     }
 
     /// Sends a queue that is not moving to another group of its class and durability.
-    pub(super) fn assign(&mut self, id: QueueId, group: u32) {
+    pub(super) fn assign(&mut self, id: QueueId, group: GroupId) {
         if let Some(queue) = self.queue_by_id(id).cloned()
             && !self.table.moves.wishes.contains_key(&id)
             && self.are_alike(queue.group, group)
@@ -264,7 +264,7 @@ impl Topology {
     }
 
     /// Sends a non-durable queue to the group that a new durable queue with its replicas would get.
-    pub(crate) fn request_durable_group(&mut self, index: u64, queue: &QueueInfo, base: u32) {
+    pub(crate) fn request_durable_group(&mut self, index: u64, queue: &QueueInfo, base: GroupId) {
         if self.is_becoming_durable(queue) {
             return;
         }
@@ -275,7 +275,7 @@ impl Topology {
 
     /// Replaces a queue's wish, and aborts its move if that leads elsewhere. A queue that is
     /// becoming durable keeps its wish, and follows its request again after the switch.
-    pub(super) fn wish(&mut self, queue: &QueueInfo, group: Option<u32>) {
+    pub(super) fn wish(&mut self, queue: &QueueInfo, group: Option<GroupId>) {
         if self.is_becoming_durable(queue) {
             return;
         }

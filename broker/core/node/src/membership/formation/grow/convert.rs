@@ -7,16 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{GroupId, Location, QueueId};
 use leveret_cluster::name::NodeName;
 use leveret_cluster::version::NEWEST;
-use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
-use leveret_queue::{Location, Machine, Replica, StoreError};
+use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
+use leveret_queue::{Machine, Replica, StoreError};
 use leveret_replication::GroupHost;
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
-use leveret_topology::{CloseConnection, Command, QueueId, Topology};
+use leveret_topology::{CloseConnection, Command, Topology};
 use litemap::LiteMap;
 
 use super::files;
@@ -111,7 +112,7 @@ fn queue_states(
     let placed = BTreeMap::from_iter(placed);
     let mut in_base_groups = [0_u32; 2];
     // The queues that move from one group to another, with their highest priority levels.
-    let mut moves: BTreeMap<(GroupId, GroupId), BTreeMap<u64, u8>> = BTreeMap::new();
+    let mut moves: BTreeMap<(GroupId, GroupId), BTreeMap<QueueId, u8>> = BTreeMap::new();
     topology.regroup(|queue| {
         let group = placed.get(&queue.id.0).copied().unwrap_or_else(|| {
             let count = &mut in_base_groups[usize::from(queue.durable)];
@@ -121,10 +122,10 @@ fn queue_states(
             } else {
                 MIRRORED_TRANSIENT
             };
-            first + (*count - 1) % groups_per_class.max(1)
+            first.plus((*count - 1) % groups_per_class.max(1))
         });
         let moved = moves.entry((queue.group, group)).or_default();
-        moved.insert(queue.id.0, settings(queue, NEWEST).max_priority);
+        moved.insert(queue.id, settings(queue, NEWEST).max_priority);
         group
     });
     // These groups are never started. They only encode the checkpoints.
@@ -145,12 +146,12 @@ fn queue_states(
     let mut unsynced = 0;
     for ((from, group), queues) in moves {
         let failed = |cause: &str| ConversionError::Group(from, cause.to_string());
-        let machine = (from as usize)
+        let machine = (from.0 as usize)
             .checked_sub(1)
             .and_then(|at| machines.get(at));
         let machine = machine.ok_or_else(|| failed("the group does not exist"))?;
         let mut append = |entry| append(base.store().journal(), group, entry, &mut unsynced);
-        let ids: Vec<u64> = queues.keys().copied().collect();
+        let ids: Vec<QueueId> = queues.keys().copied().collect();
         let states = machine.export_together(&ids, &**base.bodies(), &mut append);
         let states = states.map_err(|error| failed(&error.0))?;
         let (replica, keys) = (replicas.entry(group).or_default(), machine.seen_keys());
@@ -187,7 +188,7 @@ fn append(
     }
     *unsynced += bytes;
     let at = journal.append(RecordKind::Relocated, 0, group, 0, 0, entry, false);
-    Ok(Location(at.map_err(failed)?.to_u64()))
+    Ok(Location(at.map_err(failed)?.0))
 }
 
 /// Checks that the disk can take `copied` bytes of transient messages and the checkpoints.
@@ -237,7 +238,7 @@ pub(super) fn check_sizes(base: &Base, machine: &Machine) -> Result<(), Unreplic
     };
     match machine.find_body_over(CLUSTER_MESSAGE_BYTES_MAX, &**base.bodies(), &may_hold) {
         Ok(None) => Ok(()),
-        Ok(Some(queue)) => Err(Unreplicable::TooLarge(QueueId(queue))),
+        Ok(Some(queue)) => Err(Unreplicable::TooLarge(queue)),
         Err(error) => Err(Unreplicable::Unreadable(error)),
     }
 }

@@ -11,18 +11,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_bytes::{GroupId, Location, NodeId};
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::checkpoint::Head;
 use leveret_cluster::raft::types::{
-    Membership, StoredMembership, Vote, log_id, member_id, with_admission,
+    Membership, StoredMembership, Term, Vote, log_id, member_id, with_admission,
 };
 use leveret_cluster::wire::hello::random;
-use leveret_cluster::{GroupId, MIRRORED_DURABLE, address_book, is_placed};
+use leveret_cluster::{MIRRORED_DURABLE, address_book, is_placed};
 use leveret_config::Config;
-use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Covers};
 use leveret_storage::disk::Disk;
 
@@ -32,9 +32,9 @@ use crate::base::data_dir::{Cause, DataDirError, join_file};
 use crate::membership::formation::ConversionError;
 
 /// The first member's node id.
-pub(super) const NODE: u64 = 1;
+pub(super) const NODE: NodeId = NodeId(1);
 /// The Raft term of the first checkpoints.
-const TERM: u64 = 1;
+const TERM: Term = Term(1);
 /// Prefix of a staged checkpoint's name.
 const STAGED: &str = "next-";
 
@@ -63,7 +63,7 @@ pub(super) fn stage(
     let nothing = Covers {
         journal: journal.uuid(),
         location: Location::ZERO,
-        group: 0,
+        group: GroupId(0),
         index: 0,
         term: 0,
     };
@@ -72,7 +72,7 @@ pub(super) fn stage(
             location,
             group: *group,
             index,
-            term: TERM,
+            term: TERM.0,
             ..nothing
         };
         write(
@@ -139,8 +139,10 @@ fn try_finish(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Cause> {
     };
     write_member_files(config, disk, &identity)?;
     for name in checkpoint::list(&**disk, &dir)? {
-        let group = name.strip_prefix("group-").and_then(|id| id.parse().ok());
-        if group.is_some_and(|group| (1..MIRRORED_DURABLE).contains(&group)) {
+        let group = name
+            .strip_prefix("group-")
+            .and_then(|id| id.parse().map(GroupId).ok());
+        if group.is_some_and(|group| (GroupId(1)..MIRRORED_DURABLE).contains(&group)) {
             disk.remove(&dir.join(format!("{name}.checkpoint")))?;
         }
     }

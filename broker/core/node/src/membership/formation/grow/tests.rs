@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use leveret_bytes::QueueId;
 use leveret_cluster::bootstrap::{Answer, InitialMembers, Waiting, standalone};
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeName;
@@ -67,7 +68,7 @@ fn filled(disk: &SimDisk, count: u32, body_bytes: usize) -> Node {
             time_ms: node.now_ms(),
         };
         let mut entry = EntryBuilder::default();
-        entry.enqueue(&[queue.id.0], &message, persistent && queue.durable);
+        entry.enqueue(&[queue.id], &message, persistent && queue.durable);
         let group = node.queues().group(queue.group).expect("a local group");
         let submitted = group.publish_and_settle(Submission::unawaited(entry), node.now_ms());
         drop(submitted.expect("no fault"));
@@ -78,7 +79,7 @@ fn filled(disk: &SimDisk, count: u32, body_bytes: usize) -> Node {
 }
 
 /// Reads all messages of a queue from the journal.
-fn numbers(node: &Node, id: u64, state: &QueueState) -> Vec<u32> {
+fn numbers(node: &Node, id: QueueId, state: &QueueState) -> Vec<u32> {
     let (mut numbers, mut bytes) = (Vec::new(), 0);
     for run in state.levels.iter().flat_map(|level| level.iter()) {
         assert!(run.location.is_journaled());
@@ -135,8 +136,8 @@ fn recover(disk: &SimDisk) -> (bool, Content) {
     assert!(topology.authenticate("guest", b"guest").is_ok());
     let content = topology.queues().map(|queue| {
         assert_eq!(is_durable(queue.group), queue.durable);
-        let state = &states[&(queue.group, queue.id.0)];
-        (queue.name.to_string(), numbers(&node, queue.id.0, state))
+        let state = &states[&(queue.group, queue.id)];
+        (queue.name.to_string(), numbers(&node, queue.id, state))
     });
     (is_member, content.collect())
 }
@@ -213,7 +214,7 @@ fn shared_transient_message_is_copied_once() {
     node.definitions()
         .import(definitions.as_bytes(), None, None)
         .expect("valid");
-    let other = node.topology().queue("/", &name).expect("declared").id.0;
+    let other = node.topology().queue("/", &name).expect("declared").id;
     for number in 0..COUNT {
         let message = NewMessage {
             exchange: b"",
@@ -226,7 +227,7 @@ fn shared_transient_message_is_copied_once() {
             time_ms: node.now_ms(),
         };
         let mut entry = EntryBuilder::default();
-        entry.enqueue(&[transient.id.0, other], &message, false);
+        entry.enqueue(&[transient.id, other], &message, false);
         let group = node.queues().group(transient.group).expect("a local group");
         let submitted = group.publish_and_settle(Submission::unawaited(entry), node.now_ms());
         drop(submitted.expect("no fault"));
@@ -308,7 +309,7 @@ fn index_files_survive_a_restart_and_move_to_the_replicated_group() {
                 priority: (number % 2) as u8,
                 time_ms: 1,
             };
-            entry.enqueue(&[queue.id.0], &message, true);
+            entry.enqueue(&[queue.id], &message, true);
         }
         let group = node.queues().group(queue.group).expect("a local group");
         drop(

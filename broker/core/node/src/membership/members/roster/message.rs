@@ -10,7 +10,7 @@ use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::message::{Joined, decode_joined, encode_joined};
 use leveret_cluster::ids::Boot;
 use leveret_cluster::raft::codec::Reader;
-use leveret_cluster::raft::types::{LogId, log_id};
+use leveret_cluster::raft::types::{LogId, Term, log_id};
 use leveret_cluster::repair::AppliedMembers;
 use leveret_cluster::repair::table::{self, Action, Finding, decide};
 
@@ -55,7 +55,7 @@ pub(super) struct Receiver {
 impl Roster {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        out.put_u64_le(self.membership.leader_id.term);
+        out.put_u64_le(self.membership.leader_id.term.0);
         out.put_u64_le(self.membership.index);
         out.put_u64_le(self.boot.0);
         out.put_u8(self.can_restore.into());
@@ -69,7 +69,7 @@ impl Roster {
         let short = |_| MembershipError::ShortRoster;
         Ok(Roster {
             membership: log_id(
-                reader.u64(WHAT).map_err(short)?,
+                Term(reader.u64(WHAT).map_err(short)?),
                 reader.u64(WHAT).map_err(short)?,
             ),
             boot: Boot(reader.u64(WHAT).map_err(short)?),
@@ -108,26 +108,28 @@ impl Roster {
 
 #[cfg(test)]
 mod tests {
+    use leveret_bytes::NodeId;
     use leveret_cluster::name::NodeName;
+    use leveret_cluster::raft::types::Term;
 
     use super::*;
 
     fn roster() -> Roster {
         let name = NodeName::parse("b@host").expect("a name");
         Roster {
-            membership: log_id(3, 20),
+            membership: log_id(Term(3), 20),
             boot: Boot(100),
             can_restore: true,
             applied: AppliedMembers {
                 membership: 20,
-                boots: [(1, 100)].into(),
+                boots: [(NodeId(1), 100)].into(),
             },
             cluster: Joined {
                 cluster: [7; 16],
                 queue_groups: 1,
-                node: 2,
+                node: NodeId(2),
                 members: vec![Member {
-                    node: 2,
+                    node: NodeId(2),
                     name,
                     disk_id: 9,
                 }],
@@ -146,19 +148,19 @@ mod tests {
     #[test]
     fn only_an_applied_membership_is_outranked() {
         let mut roster = roster();
-        assert!(roster.is_outranked_by(Some(log_id(4, 11))));
-        assert!(!roster.is_outranked_by(Some(log_id(3, 19))));
+        assert!(roster.is_outranked_by(Some(log_id(Term(4), 11))));
+        assert!(!roster.is_outranked_by(Some(log_id(Term(3), 19))));
         assert!(!roster.is_outranked_by(None));
         roster.boot = UNKNOWN_BOOT;
-        assert!(!roster.is_outranked_by(Some(log_id(4, 11))));
+        assert!(!roster.is_outranked_by(Some(log_id(Term(4), 11))));
     }
 
     #[test]
     fn only_a_later_membership_is_believed() {
         let mut roster = roster();
         let lagging = Receiver {
-            membership: log_id(3, 10),
-            last: Some(log_id(3, 15)),
+            membership: log_id(Term(3), 10),
+            last: Some(log_id(Term(3), 15)),
             boot: Boot(100),
             has_forked: false,
             is_only_voter: false,
@@ -170,13 +172,17 @@ mod tests {
         };
         assert_eq!(roster.judge(lagging), Action::CatchUp);
         assert_eq!(roster.judge(lone), Action::Rejoin);
-        for membership in [log_id(3, 20), log_id(4, 19), log_id(2, 21)] {
+        for membership in [
+            log_id(Term(3), 20),
+            log_id(Term(4), 19),
+            log_id(Term(2), 21),
+        ] {
             assert_eq!(
                 roster.judge(Receiver { membership, ..lone }),
                 Action::Continue
             );
         }
-        let (boot, last) = (Boot(101), Some(log_id(4, 16)));
+        let (boot, last) = (Boot(101), Some(log_id(Term(4), 16)));
         assert_eq!(roster.judge(Receiver { boot, ..lagging }), Action::Rejoin);
         assert_eq!(roster.judge(Receiver { last, ..lagging }), Action::Wait);
         let mut restarted = lagging;

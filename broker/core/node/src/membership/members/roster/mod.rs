@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leveret_bytes::NodeId;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::ids::{Boot, DiskId};
 use leveret_cluster::is_durable;
@@ -38,7 +39,7 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether `node` is the only voter, at least in one half of a joint membership.
-fn votes_alone(membership: &Members, node: u64) -> bool {
+fn votes_alone(membership: &Members, node: NodeId) -> bool {
     let mut configs = membership.get_joint_config().iter();
     configs.any(|voters| voters.iter().all(|id| node_of(*id) == node))
 }
@@ -73,7 +74,7 @@ impl Membership {
 
     /// Whether `leader` contradicts metadata that this node has applied while it starts. Copies may
     /// have elected a leader just before they met the cluster, and committed no boot yet.
-    fn is_contradicted_by(&self, leader: u64) -> bool {
+    fn is_contradicted_by(&self, leader: NodeId) -> bool {
         let metadata = self.groups.metadata_raft();
         !self.groups.is_ready()
             && metadata.is_some_and(|raft| raft.refused_leader() == Some(leader))
@@ -95,7 +96,7 @@ impl Membership {
         let is_outranking_copy = self.repair.is_older_copy()
             && roster.is_outranked_by(metadata.log().with_index(|log| log.last()));
         let logged = metadata.last_membership().await;
-        let logged_nodes: Vec<u64> = logged
+        let logged_nodes: Vec<NodeId> = logged
             .iter()
             .flat_map(|(_, members, _)| members.nodes().map(|(id, _)| node_of(*id)))
             .collect();

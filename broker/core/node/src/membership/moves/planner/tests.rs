@@ -3,7 +3,7 @@ use leveret_topology::{Command, DeclareQueue, MoveChange, ReplicaChoice};
 use super::*;
 use crate::replicas::groups::node_up;
 
-const BASE_GROUPS: [GroupId; 2] = [256, 257];
+const BASE_GROUPS: [GroupId; 2] = [GroupId(256), GroupId(257)];
 
 /// A cluster whose queues all are to move.
 struct Cluster {
@@ -21,8 +21,8 @@ impl Cluster {
             space: Space::default(),
         };
         for (node, bytes) in (1..).zip(free) {
-            assert!(cluster.apply(node_up(node, 0)));
-            cluster.space.free.insert(node, *bytes);
+            assert!(cluster.apply(node_up(NodeId(node), 0)));
+            cluster.space.free.insert(NodeId(node), *bytes);
         }
         assert!(cluster.apply(Command::SetClusterVersion(9)));
         let vhost = serde_json::from_str(r#"{"PutVhost": {"name": "/"}}"#).unwrap();
@@ -44,7 +44,7 @@ impl Cluster {
         let id = self.index;
         let choose = MoveChange::Choose(vec![QueueId(id)], ReplicaChoice::Count(count));
         assert!(self.apply(Command::ChangeMoves(choose)));
-        Bundle::unread(id, 0, bytes)
+        Bundle::unread(QueueId(id), 0, bytes)
     }
 
     fn decide(&self, bundles: &[Bundle]) -> Decision {
@@ -75,8 +75,8 @@ impl Cluster {
     }
 
     /// Moves one queue to three replicas, and returns its new group and that group's nodes.
-    fn move_queue(&mut self, bytes: u64) -> (GroupId, Vec<u64>) {
-        let queue = self.queue(256, 3, bytes);
+    fn move_queue(&mut self, bytes: u64) -> (GroupId, Vec<NodeId>) {
+        let queue = self.queue(GroupId(256), 3, bytes);
         assert!(self.start(self.decide(&[queue])));
         let open = self.topology.moves().open[0].clone();
         let id = open.id;
@@ -92,24 +92,27 @@ impl Cluster {
 #[test]
 fn target_avoids_nodes_that_are_full_or_unreachable() {
     let mut cluster = Cluster::new(&[0, 100, 100, 100, 100, 10]);
-    cluster.space.free.remove(&2);
+    cluster.space.free.remove(&NodeId(2));
     // The class gets all its groups, and the plan still follows the nodes.
     for _ in 0..14 {
-        assert_eq!(cluster.move_queue(50).1, [3, 4, 5]);
+        assert_eq!(cluster.move_queue(50).1, [3, 4, 5].map(NodeId));
     }
-    cluster.space.free.extend([(1, 100), (3, 0)]);
+    cluster
+        .space
+        .free
+        .extend([(NodeId(1), 100), (NodeId(3), 0)]);
     let (group, nodes) = cluster.move_queue(50);
-    assert_eq!(nodes, [1, 4, 5]);
+    assert_eq!(nodes, [1, 4, 5].map(NodeId));
     assert_eq!(cluster.move_queue(50).0, group);
 }
 
 #[test]
 fn unreachable_node_is_a_member_only_if_no_other_can_be() {
     let mut cluster = Cluster::new(&[100; 3]);
-    cluster.space.free.remove(&3);
-    assert_eq!(cluster.move_queue(50).1, [1, 2, 3]);
-    cluster.space.free.remove(&2);
-    let queue = cluster.queue(256, 3, 0);
+    cluster.space.free.remove(&NodeId(3));
+    assert_eq!(cluster.move_queue(50).1, [1, 2, 3].map(NodeId));
+    cluster.space.free.remove(&NodeId(2));
+    let queue = cluster.queue(GroupId(256), 3, 0);
     assert_eq!(
         cluster.decide(&[queue]).blocked[0].1,
         MoveObstacle::Unavailable
@@ -119,10 +122,10 @@ fn unreachable_node_is_a_member_only_if_no_other_can_be() {
 #[test]
 fn queue_without_room_holds_up_no_other() {
     let mut cluster = Cluster::new(&[100; 3]);
-    let bundles = [500, 40, 40, 40].map(|bytes| cluster.queue(256, 3, bytes));
+    let bundles = [500, 40, 40, 40].map(|bytes| cluster.queue(GroupId(256), 3, bytes));
     let decision = cluster.decide(&bundles);
     assert!(
-        matches!(decision.blocked[..], [(id, MoveObstacle::NoRoom(_))] if id.0 == bundles[0].queues[0].0)
+        matches!(decision.blocked[..], [(id, MoveObstacle::NoRoom(_))] if id == bundles[0].queues[0].0)
     );
     let (plan, started) = decision.start.unwrap();
     assert_eq!((plan.bytes, &started[..]), (80, &bundles[1..3]));
@@ -136,7 +139,7 @@ fn two_planners_cannot_reserve_the_same_space() {
     assert!(cluster.start(accepted));
     assert!(!cluster.start(outdated));
     assert_eq!(cluster.topology.moves().open[0].bytes, 60);
-    (1..=3).for_each(|node| cluster.space.reserve(node, 60));
+    (1..=3).for_each(|node| cluster.space.reserve(NodeId(node), 60));
     let decision = cluster.decide(&second);
     assert!(decision.start.is_none() && decision.blocked.is_empty());
 }
@@ -144,7 +147,7 @@ fn two_planners_cannot_reserve_the_same_space() {
 #[test]
 fn queues_stay_together_only_if_they_share_much() {
     let sharing = |bytes| Bundle {
-        queues: vec![(1, 10 << 20), (2, 10 << 20)],
+        queues: vec![(QueueId(1), 10 << 20), (QueueId(2), 10 << 20)],
         bytes,
     };
     assert_eq!(split_weak(&[sharing(11 << 20)]).len(), 1);

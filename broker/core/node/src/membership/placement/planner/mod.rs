@@ -11,7 +11,7 @@ mod view;
 
 use std::collections::BTreeSet;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::{GroupId, NodeId};
 use leveret_topology::{Outlook, PlacementChange, ReplicaState, Topology};
 
 use self::view::{Group, Host, groups, hosts};
@@ -23,9 +23,9 @@ const REHEARSED_CHANGES_MAX: usize = 2000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
     /// The nodes that the caller reaches, including itself.
-    pub reachable: BTreeSet<u64>,
+    pub reachable: BTreeSet<NodeId>,
     /// The nodes that have no room for another replica.
-    pub full: BTreeSet<u64>,
+    pub full: BTreeSet<NodeId>,
 }
 
 /// Why a group's members change.
@@ -60,7 +60,7 @@ pub(crate) struct Move {
     /// The group's id.
     pub group: GroupId,
     /// The node that gets or loses a replica.
-    pub node: u64,
+    pub node: NodeId,
     /// Why it does.
     pub reason: Reason,
     change: PlacementChange,
@@ -113,7 +113,7 @@ pub(crate) fn next_move(topology: &Topology, conditions: &Conditions) -> Option<
 pub(super) fn next_fitting_move(
     topology: &Topology,
     conditions: &Conditions,
-    too_large: &[(GroupId, u64)],
+    too_large: &[(GroupId, NodeId)],
 ) -> Option<Move> {
     let mut hosts = hosts(topology, conditions);
     for (group, node) in too_large {
@@ -132,7 +132,7 @@ pub(super) fn next_fitting_move(
         return Some(removal);
     }
     let adding = moving.iter().flat_map(|g| g.hosts_in(ReplicaState::Adding));
-    let receiving: BTreeSet<u64> = adding.map(|host| host.id).collect();
+    let receiving: BTreeSet<NodeId> = adding.map(|host| host.id).collect();
     settled.sort_by_key(|group| group.voters.iter().filter(|host| host.is_live).count());
     let mut additions = settled.iter().copied().filter_map(addition);
     let due = additions.find(|planned| !receiving.contains(&planned.node));
@@ -166,7 +166,11 @@ pub(crate) fn balanced(mut outlook: Outlook, conditions: &Conditions) -> Outlook
 }
 
 /// The nodes on which a group would start again empty. There are none if no node can take it.
-pub(super) fn new_members(topology: &Topology, conditions: &Conditions, id: GroupId) -> Vec<u64> {
+pub(super) fn new_members(
+    topology: &Topology,
+    conditions: &Conditions,
+    id: GroupId,
+) -> Vec<NodeId> {
     let hosts = hosts(topology, conditions);
     let all = groups(topology, &hosts);
     let group = all.iter().filter(|group| group.id == id);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::raft::types::{Membership, log_id, member_id};
+use leveret_cluster::raft::types::{Membership, Term, log_id, member_id};
 use leveret_config::PlacementSettings;
 use leveret_topology::{
     AdmitNode, ChangeNode, Command, DeclareQueue, DefaultContent, NodeDown, NodeState,
@@ -42,7 +42,7 @@ impl Cluster {
         for command in DefaultContent::default().commands([1, 2, 3, 4]) {
             cluster.apply(command);
         }
-        cluster.describe(1, zones[0]);
+        cluster.describe(NodeId(1), zones[0]);
         zones[1..].iter().for_each(|zone| cluster.add_node(zone));
         cluster
     }
@@ -57,7 +57,7 @@ impl Cluster {
         assert!(self.try_apply(command.clone()), "refused: {command:?}");
     }
 
-    fn describe(&mut self, node: u64, zone: &str) {
+    fn describe(&mut self, node: NodeId, zone: &str) {
         self.apply(PlacementChange::Describe {
             node,
             zone: zone.into(),
@@ -67,28 +67,28 @@ impl Cluster {
 
     fn add_node(&mut self, zone: &str) {
         self.created += 1;
-        self.start(self.created);
+        self.start(NodeId(self.created));
         if !zone.is_empty() {
-            self.describe(self.created, zone);
+            self.describe(NodeId(self.created), zone);
         }
     }
 
-    fn start(&mut self, node: u64) {
+    fn start(&mut self, node: NodeId) {
         self.apply(node_up(node, 0));
         self.conditions.reachable.insert(node);
     }
 
-    fn kill(&mut self, node: u64) {
+    fn kill(&mut self, node: NodeId) {
         let boot = 1;
         self.apply(Command::NodeDown(NodeDown { node, boot }));
         self.conditions.reachable.remove(&node);
     }
 
-    fn forget(&mut self, node: u64) -> bool {
+    fn forget(&mut self, node: NodeId) -> bool {
         self.try_apply(Command::ForgetNode(ChangeNode { node }))
     }
 
-    fn vacate(&mut self, node: u64, vacated: bool) -> bool {
+    fn vacate(&mut self, node: NodeId, vacated: bool) -> bool {
         self.try_apply(PlacementChange::Vacate { node, vacated })
     }
 
@@ -125,16 +125,16 @@ impl Cluster {
         self.topology.placed_group(group).expect("placed")
     }
 
-    fn holders(&self, group: GroupId) -> Vec<u64> {
+    fn holders(&self, group: GroupId) -> Vec<NodeId> {
         self.placed(group).holders().collect()
     }
 
-    fn load(&self, node: u64) -> usize {
+    fn load(&self, node: NodeId) -> usize {
         let groups = self.topology.placed_groups();
         groups.filter(|(_, g)| g.replica(node).is_some()).count()
     }
 
-    fn are_most_live(&self, nodes: impl Iterator<Item = u64>) -> bool {
+    fn are_most_live(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
         let vote = |node| {
             if self.conditions.reachable.contains(&node) {
                 1
@@ -224,8 +224,8 @@ impl Cluster {
     fn check_at_rest(&self) {
         let topology = &self.topology;
         assert!(topology.nodes().all(|node| node.state == NodeState::Member));
-        let eligible: Vec<u64> = topology.eligible_nodes().map(|node| node.id).collect();
-        let zone_of = |node: u64| match topology.node_placement(node).zone.to_string() {
+        let eligible: Vec<NodeId> = topology.eligible_nodes().map(|node| node.id).collect();
+        let zone_of = |node: NodeId| match topology.node_placement(node).zone.to_string() {
             zone if zone.is_empty() => node.to_string(),
             zone => zone,
         };
@@ -233,7 +233,7 @@ impl Cluster {
             let rules = &placed.rules;
             let mut allowed = eligible.clone();
             allowed.retain(|node| !rules.excluded.contains(node));
-            let holders: Vec<u64> = placed.holders().collect();
+            let holders: Vec<NodeId> = placed.holders().collect();
             assert!(placed.is_settled() && !holders.is_empty());
             if allowed.is_empty() {
                 continue;
@@ -247,7 +247,7 @@ impl Cluster {
             for node in &holders {
                 *used.entry(zone_of(*node)).or_default() += 1;
             }
-            let used = |node: u64| used.get(&zone_of(node)).copied().unwrap_or(0);
+            let used = |node: NodeId| used.get(&zone_of(node)).copied().unwrap_or(0);
             for from in holders.iter().filter(|node| !rules.pinned.contains(node)) {
                 for to in allowed.iter().filter(|node| !holders.contains(node)) {
                     assert!(used(*from) <= used(*to) + 1, "uneven zones: {placed:?}");
@@ -298,7 +298,7 @@ fn event() -> impl Strategy<Value = Event> {
 
 impl Cluster {
     fn play(&mut self, event: &Event) {
-        let nodes: Vec<u64> = self.topology.nodes().map(|node| node.id).collect();
+        let nodes: Vec<NodeId> = self.topology.nodes().map(|node| node.id).collect();
         let groups: Vec<GroupId> = self.topology.placed_groups().map(|(id, _)| id).collect();
         let node = |at: usize| nodes[at % nodes.len()];
         let pair = |group: usize, at: usize| (groups[group % groups.len()], node(at));
@@ -338,7 +338,7 @@ proptest! {
         cluster.declare(4, 3);
         events.iter().for_each(|event| cluster.play(event));
         cluster.run();
-        let nodes: Vec<u64> = cluster.topology.nodes().map(|node| node.id).collect();
+        let nodes: Vec<NodeId> = cluster.topology.nodes().map(|node| node.id).collect();
         nodes.into_iter().for_each(|node| cluster.start(node));
         cluster.conditions.full.clear();
         cluster.run();
@@ -363,7 +363,7 @@ proptest! {
         cluster.run();
         for (_, placed) in cluster.topology.placed_groups() {
             for lost in &ZONES[1..] {
-                let survives = |node: &u64| cluster.topology.node_placement(*node).zone != *lost;
+                let survives = |node: &NodeId| cluster.topology.node_placement(*node).zone != *lost;
                 prop_assert!(placed.voters().filter(survives).count() * 2 > replicas as usize);
             }
         }
@@ -377,9 +377,9 @@ fn new_nodes_take_their_share_with_no_needless_copy_and_give_it_back() {
     assert_eq!(cluster.run(), 0);
     (0..4).for_each(|_| cluster.add_node(""));
     assert_eq!(cluster.run(), 12);
-    let loads: Vec<usize> = (1..=7).map(|node| cluster.load(node)).collect();
+    let loads: Vec<usize> = (1..=7).map(|node| cluster.load(NodeId(node))).collect();
     assert_eq!(loads, [4, 4, 4, 3, 3, 3, 3]);
-    (4..=7).for_each(|node| assert!(cluster.forget(node)));
+    (4..=7).for_each(|node| assert!(cluster.forget(NodeId(node))));
     assert_eq!(cluster.run(), 12);
     cluster.check_at_rest();
     assert_eq!(cluster.topology.nodes().count(), 3);
@@ -389,16 +389,16 @@ fn new_nodes_take_their_share_with_no_needless_copy_and_give_it_back() {
 fn absent_node_is_replaced_only_if_another_can_take_over() {
     let mut cluster = Cluster::new(&[""; 3]);
     cluster.declare(4, 3);
-    assert!(!cluster.try_apply(PlacementChange::MarkAbsent { node: 3 }));
-    cluster.kill(3);
-    cluster.apply(PlacementChange::MarkAbsent { node: 3 });
+    assert!(!cluster.try_apply(PlacementChange::MarkAbsent { node: NodeId(3) }));
+    cluster.kill(NodeId(3));
+    cluster.apply(PlacementChange::MarkAbsent { node: NodeId(3) });
     assert_eq!(cluster.plan(), None);
     cluster.add_node("");
     cluster.run();
-    assert_eq!((cluster.load(3), cluster.load(4)), (0, 4));
-    cluster.start(3);
+    assert_eq!((cluster.load(NodeId(3)), cluster.load(NodeId(4))), (0, 4));
+    cluster.start(NodeId(3));
     cluster.run();
-    assert_eq!(cluster.load(3), 3);
+    assert_eq!(cluster.load(NodeId(3)), 3);
 }
 
 #[test]
@@ -416,7 +416,7 @@ fn mover_pauses_before_an_optional_move_and_avoids_a_node_that_overflowed() {
     assert_eq!([0, 999].map(|ms| due(&cluster, ms)), [None, None]);
     assert_eq!(due(&cluster, 1000), Some(Reason::Balance));
     cluster.step();
-    cluster.conditions.full.insert(4);
+    cluster.conditions.full.insert(NodeId(4));
     assert_eq!(due(&cluster, 2000), Some(Reason::Cancel));
     cluster.run();
     cluster.conditions.full.clear();
@@ -428,7 +428,7 @@ fn mover_pauses_before_an_optional_move_and_avoids_a_node_that_overflowed() {
 fn node_that_is_only_down_keeps_its_replicas() {
     let mut cluster = Cluster::new(&[""; 5]);
     cluster.declare(10, 3);
-    cluster.kill(2);
+    cluster.kill(NodeId(2));
     assert_eq!(cluster.plan(), None);
 }
 
@@ -437,28 +437,28 @@ fn leaving_node_waits_for_a_replacement_that_is_joining() {
     let mut cluster = Cluster::new(&[""; 3]);
     cluster.declare(1, 3);
     cluster.apply(Command::AdmitNode(AdmitNode {
-        node: 4,
+        node: NodeId(4),
         name: "n4@h".into(),
         address: "n4@h:1".into(),
         disk: 4,
     }));
-    cluster.forget(3);
+    cluster.forget(NodeId(3));
     assert_eq!(cluster.plan(), None);
-    cluster.forget(4);
+    cluster.forget(NodeId(4));
     assert_eq!(cluster.run(), 0);
-    assert_eq!(cluster.holders(FIRST), [1, 2]);
+    assert_eq!(cluster.holders(FIRST), [1, 2].map(NodeId));
 }
 
 #[test]
 fn addition_is_cancelled_when_its_node_fails() {
     let mut cluster = Cluster::new(&[""; 5]);
     cluster.declare(1, 3);
-    cluster.forget(3);
-    assert_eq!(cluster.step().map(|step| step.node), Some(4));
-    cluster.kill(4);
+    cluster.forget(NodeId(3));
+    assert_eq!(cluster.step().map(|step| step.node), Some(NodeId(4)));
+    cluster.kill(NodeId(4));
     assert_eq!(cluster.step().map(|step| step.reason), Some(Reason::Cancel));
     cluster.run();
-    assert_eq!(cluster.holders(FIRST), [1, 2, 5]);
+    assert_eq!(cluster.holders(FIRST), [1, 2, 5].map(NodeId));
 }
 
 #[test]
@@ -467,7 +467,7 @@ fn named_node_gets_its_replica_when_it_joins() {
     let group = cluster.declare_on(&["n4@h", "n5@h"]);
     cluster.add_node("");
     assert_eq!(cluster.run(), 1);
-    assert_eq!(cluster.holders(group)[1..], [4, 5]);
+    assert_eq!(cluster.holders(group)[1..], [4, 5].map(NodeId));
 }
 
 #[test]
@@ -484,13 +484,13 @@ fn added_member_is_extra_until_another_is_deleted() {
     };
     let pin = |node| PlacementChange::Pin { group, node };
     let exclude = |node| PlacementChange::Exclude { group, node };
-    assert_eq!(after(pin(5)), [1, 2, 3, 5]);
-    assert_eq!(after(exclude(1)), [2, 3, 5]);
-    assert_eq!(after(exclude(2)), [3, 4, 5]);
-    assert_eq!(after(exclude(3)), [4, 5]);
+    assert_eq!(after(pin(NodeId(5))), [1, 2, 3, 5].map(NodeId));
+    assert_eq!(after(exclude(NodeId(1))), [2, 3, 5].map(NodeId));
+    assert_eq!(after(exclude(NodeId(2))), [3, 4, 5].map(NodeId));
+    assert_eq!(after(exclude(NodeId(3))), [4, 5].map(NodeId));
     cluster.declare(8, 3);
     assert_eq!(cluster.topology.queues_in(group), 1);
-    cluster.apply(pin(1));
+    cluster.apply(pin(NodeId(1)));
     cluster.run();
     assert_eq!(cluster.holders(group).len(), 3);
 }
@@ -501,17 +501,22 @@ impl Cluster {
     fn rescue(
         &self,
         group: GroupId,
-        voters: &[u64],
+        voters: &[NodeId],
         ends: &[(u64, u64, u64)],
     ) -> Option<PlacementChange> {
         let voters = voters.iter().map(|node| member_id(*node, 0)).collect();
         let members = Membership::new_with_defaults(vec![voters], []);
-        let end = |&(node, term, index)| (node, (Some(log_id(term, index)), members.clone()));
+        let end = |&(node, term, index)| {
+            (
+                NodeId(node),
+                (Some(log_id(Term(term), index)), members.clone()),
+            )
+        };
         let logs = ends.iter().map(end).collect();
         rescue(&self.topology, &self.conditions, group, &logs)
     }
 
-    fn give_up(&mut self, node: u64) {
+    fn give_up(&mut self, node: NodeId) {
         self.kill(node);
         assert!(self.forget(node));
     }
@@ -519,7 +524,7 @@ impl Cluster {
 
 fn heir(change: Option<PlacementChange>) -> Option<u64> {
     change.map(|change| match change {
-        PlacementChange::Inherit { node, .. } => node,
+        PlacementChange::Inherit { node, .. } => node.0,
         other => panic!("{other:?}"),
     })
 }
@@ -528,36 +533,42 @@ fn heir(change: Option<PlacementChange>) -> Option<u64> {
 fn group_with_a_forgotten_majority_continues_from_the_longest_of_all_remaining_logs() {
     let mut cluster = Cluster::new(&[""; 7]);
     cluster.declare(1, 5);
-    let (voters, ends) = ([1, 2, 3, 4, 5], [(4, 3, 10), (5, 2, 20)]);
-    [1, 2].into_iter().for_each(|node| cluster.give_up(node));
-    cluster.kill(3);
+    let voters = [1, 2, 3, 4, 5].map(NodeId);
+    let ends = [(4, 3, 10), (5, 2, 20)];
+    [1, 2]
+        .into_iter()
+        .for_each(|node| cluster.give_up(NodeId(node)));
+    cluster.kill(NodeId(3));
     assert_eq!(cluster.rescue(FIRST, &voters, &ends), None);
-    cluster.forget(3);
+    cluster.forget(NodeId(3));
     assert_eq!(cluster.plan(), None, "the planner gives up no majority");
     assert_eq!(cluster.rescue(FIRST, &voters, &ends[1..]), None);
     assert_eq!(heir(cluster.rescue(FIRST, &voters, &ends)), Some(4));
     let ends = [(4, 3, 10), (5, 3, 11)];
     // A forgotten node that still runs hands its replica on.
-    cluster.forget(5);
+    cluster.forget(NodeId(5));
     let change = cluster.rescue(FIRST, &voters, &ends);
     assert_eq!(heir(change.clone()), Some(5));
     cluster.apply(change.expect("a change"));
     cluster.run();
-    assert_eq!(cluster.holders(FIRST), [4, 6, 7]);
+    assert_eq!(cluster.holders(FIRST), [4, 6, 7].map(NodeId));
 }
 
 #[test]
 fn group_in_a_move_is_given_up_only_if_its_log_says_that_it_has_no_majority() {
     let mut cluster = Cluster::new(&[""; 6]);
     cluster.declare(1, 3);
-    cluster.give_up(1);
-    while cluster.placed(FIRST).voters().any(|node| node == 1) {
+    cluster.give_up(NodeId(1));
+    while cluster.placed(FIRST).voters().any(|node| node == NodeId(1)) {
         assert!(cluster.step().is_some() || cluster.settle());
     }
-    cluster.give_up(2);
+    cluster.give_up(NodeId(2));
     let ends = [(3, 1, 5), (4, 1, 6)];
-    assert_eq!(cluster.rescue(FIRST, &[2, 3, 4], &ends), None);
-    assert_eq!(heir(cluster.rescue(FIRST, &[1, 2, 3, 4], &ends)), Some(4));
+    assert_eq!(cluster.rescue(FIRST, &[2, 3, 4].map(NodeId), &ends), None);
+    assert_eq!(
+        heir(cluster.rescue(FIRST, &[1, 2, 3, 4].map(NodeId), &ends)),
+        Some(4)
+    );
 }
 
 #[test]
@@ -565,17 +576,19 @@ fn lost_group_blocks_no_other_and_starts_empty_without_a_durable_log() {
     let mut cluster = Cluster::new(&[""; 7]);
     cluster.declare(4, 3);
     let transient = cluster.declare_on(&["n1@h", "n2@h", "n3@h"]);
-    [1, 2].into_iter().for_each(|node| cluster.give_up(node));
-    cluster.forget(4);
+    [1, 2]
+        .into_iter()
+        .for_each(|node| cluster.give_up(NodeId(node)));
+    cluster.forget(NodeId(4));
     cluster.run();
-    assert_eq!(cluster.load(4), 0);
-    assert_eq!(cluster.holders(FIRST), [1, 2, 3]);
+    assert_eq!(cluster.load(NodeId(4)), 0);
+    assert_eq!(cluster.holders(FIRST), [1, 2, 3].map(NodeId));
     let is_recreated = |change| matches!(change, Some(PlacementChange::Recreate { .. }));
     assert!(is_recreated(cluster.rescue(
         transient,
-        &[1, 2, 3],
+        &[1, 2, 3].map(NodeId),
         &[(3, 1, 1)]
     )));
-    cluster.give_up(3);
+    cluster.give_up(NodeId(3));
     assert!(is_recreated(cluster.rescue(FIRST, &[], &[])));
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::{GroupId, is_durable};
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::is_durable;
 use leveret_topology::{
     ADMISSIONS_MAX, Name, NodeInfo, NodePlacement, NodeState, PlacedGroup, ReplicaState, Topology,
 };
@@ -11,7 +12,7 @@ use super::Conditions;
 
 /// A node.
 pub(super) struct Host {
-    pub(super) id: u64,
+    pub(super) id: NodeId,
     name: Name,
     state: NodeState,
     settings: NodePlacement,
@@ -52,7 +53,7 @@ impl Host {
     }
 }
 
-pub(super) type Hosts = BTreeMap<u64, Host>;
+pub(super) type Hosts = BTreeMap<NodeId, Host>;
 
 /// All nodes, by id.
 pub(super) fn hosts(topology: &Topology, conditions: &Conditions) -> Hosts {

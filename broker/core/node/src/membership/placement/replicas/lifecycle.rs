@@ -71,7 +71,7 @@ impl Replicas {
             return Ok(None);
         };
         let service = &self.groups.generations().service;
-        service.remove(u16::try_from(old.group()).unwrap_or(u16::MAX));
+        service.remove(u16::try_from(old.group().0).unwrap_or(u16::MAX));
         hosted.group.step_down();
         hosted.not_led_by(self.groups.id());
         hosted.clear_leader_lease();

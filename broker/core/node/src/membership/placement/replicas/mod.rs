@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use leveret_cluster::GroupId;
+use leveret_bytes::GroupId;
 use leveret_storage::checkpoint::CheckpointError;
 use litemap::LiteMap;
 use parking_lot::Mutex;

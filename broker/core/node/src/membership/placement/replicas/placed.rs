@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{admission_of, generation_of, with_admission};
-use leveret_cluster::{GroupId, Recovered, RecoveredGroup};
+use leveret_cluster::raft::types::{Term, admission_of, generation_of, with_admission};
+use leveret_cluster::{Recovered, RecoveredGroup};
 
 use crate::membership::placement::steps::{ReplicaStep, Running, replica_step};
 use crate::membership::placement::{LifecycleError, Replicas};
@@ -49,7 +49,7 @@ impl Replicas {
             };
             let running = hosted.raft.get().map(|raft| Running {
                 member: raft.member(),
-                is_new: matches!(raft.role(), Role::NoLeader { term: 0 }),
+                is_new: matches!(raft.role(), Role::NoLeader { term: Term(0) }),
             });
             let epoch = self.groups.generations().epoch();
             let step = replica_step(&topology, group, self.groups.id(), epoch, running);
@@ -138,7 +138,7 @@ impl Replicas {
     ) {
         if let Err(error) = self.create_replica(group, member, initial).await {
             tracing::warn!(
-                group,
+                group = group.0,
                 error = error.to_string(),
                 "cannot create this node's replica of a group; retrying. The group has one \
                  replica less meanwhile. Check the free disk space"
@@ -157,7 +157,7 @@ impl Replicas {
         let seeded = self.base.store().seed_group(group, initial)?;
         let started = self.run_replica(group, member, seeded).await;
         match &started {
-            Ok(()) => tracing::info!(group, "created this node's replica of a group"),
+            Ok(()) => tracing::info!(group = group.0, "created this node's replica of a group"),
             // Reclaim would not keep the records that a leftover checkpoint needs.
             Err(_) => self.remove_files(group).await?,
         }
@@ -221,7 +221,7 @@ impl Replicas {
         // The messages stay live until no checkpoint refers to them.
         hosted.group.recreate(0);
         hosted.not_led_by(self.groups.id());
-        tracing::info!(group, "deleted this node's replica of a group");
+        tracing::info!(group = group.0, "deleted this node's replica of a group");
         Ok(())
     }
 

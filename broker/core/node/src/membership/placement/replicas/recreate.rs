@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::MemberId;
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{generation_of, node_of};
-use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
+use leveret_cluster::{RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
 use leveret_topology::{FormGroup, NodeState, Topology};
 
@@ -99,14 +99,14 @@ impl Replicas {
         let topology = self.base.topology();
         if can_elect(&topology, group, &logs) {
             return tracing::info!(
-                group,
+                group = group.0,
                 "a group of non-durable queues has no leader, but a majority may still have its log; waiting for an election"
             );
         }
         let form = crate::membership::placement::recreating_command(&topology, due);
         drop(topology);
         tracing::warn!(
-            group,
+            group = group.0,
             generation,
             "a majority of the nodes lost the log of a group in a power cut; recreating the group, whose non-durable queues have lost their messages"
         );
@@ -169,7 +169,7 @@ impl Replicas {
             .ok_or(LifecycleError::NoSuchGroup)?;
         let group = hosted.group.id();
         tracing::warn!(
-            group,
+            group = group.0,
             generation,
             "the group is recreated empty; the messages in its non-durable queues are lost. The queues stay declared, and durable queues are not affected"
         );
@@ -196,7 +196,8 @@ impl Replicas {
         drop(losses);
         let voters = Vec::from_iter(old.membership().voter_ids().map(node_of));
         let topology = self.base.topology();
-        let has_log = |id: u64| !lost_by.contains(&id) && topology.node(id).is_some_and(|n| n.up);
+        let has_log =
+            |id: NodeId| !lost_by.contains(&id) && topology.node(id).is_some_and(|n| n.up);
         let counts = !lost_by.is_empty()
             && !lacks_log(old)
             && generation(&topology, group) > ended
@@ -234,12 +235,13 @@ mod tests {
 
     #[test]
     fn only_member_does_not_start_its_generation_again_after_growth() {
-        let members = |count| BTreeSet::from_iter((1..=count).map(|node| member_of(1, node, 1)));
+        let members =
+            |count| BTreeSet::from_iter((1..=count).map(|node| member_of(1, NodeId(node), 1)));
         let mut topology = Topology::new();
-        node_up(1, 1).apply(&mut topology, 1).unwrap();
+        node_up(NodeId(1), 1).apply(&mut topology, 1).unwrap();
         assert!(may_initialise(&topology, true, &members(1)));
         assert!(!may_initialise(&topology, false, &members(1)));
-        node_up(2, 1).apply(&mut topology, 2).unwrap();
+        node_up(NodeId(2), 1).apply(&mut topology, 2).unwrap();
         assert!(!may_initialise(&topology, true, &members(1)));
         assert!(may_initialise(&topology, false, &members(2)));
     }

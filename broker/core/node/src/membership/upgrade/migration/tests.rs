@@ -3,6 +3,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use leveret_bytes::NodeId;
+use leveret_cluster::raft::types::LastingTerm;
 use leveret_cluster::version::{NEWEST, V1};
 use leveret_queue::SessionId;
 use leveret_replication::proposals::Carrier;
@@ -148,14 +150,17 @@ struct Receivers(Mutex<Vec<u64>>);
 impl Carrier for Receivers {
     fn carry(&self, to: Leader, payload: Bytes) {
         if String::from_utf8_lossy(&payload).contains(UPSTREAM) {
-            self.0.lock().push(to.node);
+            self.0.lock().push(to.node.0);
         }
     }
 }
 
 #[tokio::test]
 async fn mark_is_not_resent_to_a_new_leader() {
-    let session = SessionId { node: 1, boot: 1 };
+    let session = SessionId {
+        node: NodeId(1),
+        boot: 1,
+    };
     let receivers = Arc::new(Receivers::default());
     let proposals = Proposals::new(session, receivers.clone());
     let leader = |node, term| Some(Leader { node, term, era: 1 });
@@ -165,10 +170,10 @@ async fn mark_is_not_resent_to_a_new_leader() {
         name: "up".into(),
         value: json!({"uri": TLS_URI}),
     };
-    proposals.set_leader(leader(2, 1));
+    proposals.set_leader(leader(NodeId(2), LastingTerm(1)));
     let mut marking = std::pin::pin!(commit_mark(&proposals, Command::SetParameter(link)));
     assert!(marking.as_mut().now_or_never().is_none());
-    proposals.set_leader(leader(3, 2));
+    proposals.set_leader(leader(NodeId(3), LastingTerm(2)));
     assert_eq!(*receivers.0.lock(), [2]);
     proposals.applied(1, session, 1, Ok(Outcome::default()));
     assert!(!marking.await.expect("the outcome of a no-op"));

@@ -16,7 +16,7 @@ use leveret_replication::proposals::{Applied, split_entry};
 use leveret_replication::verify::verify_checkpoint;
 use leveret_stats::Loss;
 use leveret_storage::disk::{Disk, small};
-use leveret_topology::{Command, QueueId, Topology};
+use leveret_topology::{Command, Topology};
 
 use super::{Error, Verdict, is_confirmed, list};
 use crate::recovery::local_damage::ledger::{Ledger, general_loss, queue_loss};
@@ -82,7 +82,7 @@ fn losses(disk: &dyn Disk, data_dir: &Path, salvage: &Salvage) -> Vec<Loss> {
         };
         let cause = format!("the log of group {group} is damaged in {lost} of its entries");
         for (id, seqs) in gaps {
-            if let Some(queue) = topology.queue_by_id(QueueId(id)) {
+            if let Some(queue) = topology.queue_by_id(id) {
                 let mut loss = queue_loss(&queue.vhost, &queue.name, &seqs, &cause);
                 // Acknowledged messages have numbers too.
                 loss.messages = 0;

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use leveret_body_store::damage::{Unseen, visit_messages};
-use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
-use leveret_queue::{QueueId, QueueState, Seq};
+use leveret_bytes::{GroupId, Location, QueueId};
+use leveret_cluster::{METADATA_GROUP, Replica};
+use leveret_queue::{QueueState, Seq};
 use leveret_stats::Loss;
 use leveret_storage::disk::HostDisk;
 use leveret_storage::offline::Survey;
-use leveret_storage::{Damage, DamagedRange, Location, Record, RecordKind, record};
+use leveret_storage::{Damage, DamagedRange, Record, RecordKind, record};
 
 use super::{Checkpoints, Error};
 use crate::recovery::journal_replay::Recovery;
@@ -107,8 +108,8 @@ impl Replay {
         let topology = &self.recovery.metadata.topology;
         let queues: Vec<_> = topology.queues().filter(|q| q.durable).cloned().collect();
         for queue in &queues {
-            self.note_gap(queue.group, queue.id.0, Seq::MAX, Location::NONE);
-            if let Some((seqs, cause)) = self.gaps.get(&queue.id.0) {
+            self.note_gap(queue.group, queue.id, Seq::MAX, Location::NONE);
+            if let Some((seqs, cause)) = self.gaps.get(&queue.id) {
                 let mut loss = queue_loss(&queue.vhost, &queue.name, seqs, cause);
                 // Transient and acknowledged messages have numbers too.
                 loss.messages = 0;
@@ -143,7 +144,7 @@ impl Replay {
     fn set_aside(&self, survey: &Survey<'_>) -> Result<Vec<Loss>, Error> {
         let topology = &self.recovery.metadata.topology;
         let states = topology.queues().filter(|queue| queue.durable);
-        let states = states.filter_map(|q| Some((q, self.state(q.group, q.id.0)?)));
+        let states = states.filter_map(|q| Some((q, self.state(q.group, q.id)?)));
         let states: Vec<_> = states.collect();
         let levels = states.iter().flat_map(|(_, state)| &state.levels);
         let live: BTreeSet<u32> = levels.flat_map(|l| l.segments()).map(|s| s.0).collect();
@@ -158,7 +159,7 @@ impl Replay {
             let cause = cause(&ranges);
             let mut unseen = Unseen::default();
             for (queue, state) in &states {
-                unseen.add(queue.group, state_runs(queue.id.0, state, segment));
+                unseen.add(queue.group, state_runs(queue.id, state, segment));
             }
             survey.records(segment, &mut |record| unseen.see(&record))?;
             let groups = unseen.finish(0);
@@ -167,7 +168,7 @@ impl Replay {
                 .flat_map(|g| g.chunk_by(|a, b| a.queue == b.queue))
             {
                 let seqs: Vec<_> = lost.iter().map(|part| part.seqs.clone()).collect();
-                let queue = topology.queue_by_id(leveret_topology::QueueId(lost[0].queue));
+                let queue = topology.queue_by_id(lost[0].queue);
                 losses.extend(queue.map(|q| queue_loss(&q.vhost, &q.name, &seqs, &cause)));
             }
         }

@@ -51,11 +51,11 @@ fn requests_keep_their_bytes() {
         },
         PeerRequest::ForcedStandalone,
         PeerRequest::PauseHistory {
-            queue: 1,
+            queue: QueueId(1),
             bind: OwnerId(2),
         },
         PeerRequest::ResumeHistory {
-            queue: 1,
+            queue: QueueId(1),
             bind: OwnerId(2),
         },
         PeerRequest::Query(WireQuery {

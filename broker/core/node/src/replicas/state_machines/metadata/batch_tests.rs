@@ -1,6 +1,7 @@
 //! Tests of entries with several commands.
 
-use leveret_cluster::raft::types::log_id;
+use leveret_bytes::Location;
+use leveret_cluster::raft::types::{Term, log_id};
 use leveret_topology::{DeclareQueue, DefaultContent};
 
 use super::*;
@@ -32,8 +33,8 @@ fn apply(machine: &mut MetadataMachine, index: u64, first: u64, names: &[&str]) 
         data.extend(json);
     }
     machine.apply(&mut std::iter::once(Committed {
-        log_id: log_id(1, index),
-        location: leveret_storage::Location::ZERO,
+        log_id: log_id(Term(1), index),
+        location: Location::ZERO,
         follows: true,
         data: data.into(),
     }));

@@ -1,7 +1,8 @@
 use std::collections::BTreeSet;
 
-use leveret_cluster::raft::types::log_id;
-use leveret_queue::{BatchBuilder, ConsumerSpec, Location};
+use leveret_bytes::{Location, QueueId};
+use leveret_cluster::raft::types::{LastingTerm, Term, log_id};
+use leveret_queue::{BatchBuilder, ConsumerSpec};
 use leveret_topology::{ChangeNode, Command, SetGlobalParameter};
 use parking_lot::Mutex;
 
@@ -31,16 +32,16 @@ impl MetadataHost for RecordingHost {
 
     fn apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
         let outcome = numbered.command.apply(&mut self.topology.lock(), index);
-        let of = (numbered.session.node, numbered.number);
+        let of = (numbered.session.node.0, numbered.number);
         self.taken.lock().push(of);
         outcome.is_ok()
     }
 
     fn refuse_command(&self, _: u64, session: SessionId, number: u64, _: String) {
-        self.refused.lock().push((session.node, number));
+        self.refused.lock().push((session.node.0, number));
     }
 
-    fn has_removed(&self, node: u64) -> bool {
+    fn has_removed(&self, node: NodeId) -> bool {
         self.topology.lock().forgotten_node(node).is_some()
     }
 
@@ -66,7 +67,7 @@ fn applied(commands: &[(u64, u64, Command)]) -> Arc<RecordingHost> {
     let kept = Arc::new(RecordingHost::default());
     let mut machine = MetadataMachine::new(&kept);
     let entry = |(index, (node, number, command)): (u64, &(u64, u64, Command))| {
-        committed(index, numbered(*node, *number, command))
+        committed(index, numbered(NodeId(*node), *number, command))
     };
     machine.apply(&mut (1..).zip(commands).map(entry));
     kept
@@ -85,9 +86,9 @@ fn too_deeply_nested_command_is_refused_and_later_ones_apply() {
         value,
     };
     let commands = [
-        (1, 1, node_up(1, 0)),
+        (1, 1, node_up(NodeId(1), 0)),
         (1, 2, Command::SetGlobalParameter(deep)),
-        (1, 3, node_up(1, 0)),
+        (1, 3, node_up(NodeId(1), 0)),
     ];
     let kept = applied(&commands);
     assert_eq!(*kept.taken.lock(), [(1, 1), (1, 3)]);
@@ -96,16 +97,16 @@ fn too_deeply_nested_command_is_refused_and_later_ones_apply() {
 
 fn committed(index: u64, data: Bytes) -> Committed {
     Committed {
-        log_id: log_id(1, index),
-        location: leveret_storage::Location::ZERO,
+        log_id: log_id(Term(1), index),
+        location: Location::ZERO,
         follows: true,
         data,
     }
 }
 
 /// An entry with one command of a node's first boot.
-fn numbered(node: u64, number: u64, command: &Command) -> Bytes {
-    let header = [1, node, 1, number].map(u64::to_le_bytes).concat();
+fn numbered(node: NodeId, number: u64, command: &Command) -> Bytes {
+    let header = [1, node.0, 1, number].map(u64::to_le_bytes).concat();
     [header, command.encode()].concat().into()
 }
 
@@ -117,7 +118,7 @@ fn too_deeply_nested_argument_is_refused() {
     });
     let mut declare = leveret_topology::DeclareQueue::new("/", "q");
     declare.arguments.insert("deep", deep);
-    let kept = applied(&[(1, 1, declare.into()), (1, 2, node_up(1, 0))]);
+    let kept = applied(&[(1, 1, declare.into()), (1, 2, node_up(NodeId(1), 0))]);
     assert_eq!(*kept.refused.lock(), [(1, 1)]);
     assert_eq!(*kept.taken.lock(), [(1, 2)]);
 }
@@ -134,9 +135,9 @@ fn too_large_argument_is_refused() {
 
 #[test]
 fn metadata_stops_at_an_entry_that_it_cannot_apply() {
-    let header = numbered(1, 2, &node_up(1, 0)).slice(..32);
+    let header = numbered(NodeId(1), 2, &node_up(NodeId(1), 0)).slice(..32);
     let with_json = |json: &str| Bytes::from([&header[..], json.as_bytes()].concat());
-    let later_version = numbered(1, 2, &Command::SetClusterVersion(NEWEST + 1));
+    let later_version = numbered(NodeId(1), 2, &Command::SetClusterVersion(NEWEST + 1));
     // The argument is a table with one value of the type `?`.
     let later_type = r#"{"v":1,"command":{"DeclareQueue":{"arguments":[["a",{"w":"AD8="}]]}}}"#;
     for (entry, reason) in [
@@ -150,13 +151,13 @@ fn metadata_stops_at_an_entry_that_it_cannot_apply() {
         let host = Arc::new(RecordingHost::default());
         let mut machine = MetadataMachine::new(&host);
         let entries = [
-            numbered(1, 1, &node_up(1, 0)),
+            numbered(NodeId(1), 1, &node_up(NodeId(1), 0)),
             entry,
-            numbered(1, 3, &node_up(1, 0)),
+            numbered(NodeId(1), 3, &node_up(NodeId(1), 0)),
         ];
         machine.apply(&mut (1..).zip(entries).map(|(at, data)| committed(at, data)));
         let failure = machine.failure().expect("a failure");
-        assert_eq!(failure.log_id, log_id(1, 2));
+        assert_eq!(failure.log_id, log_id(Term(1), 2));
         assert!(failure.reason.contains(reason), "{}", failure.reason);
         assert_eq!(*host.taken.lock(), [(1, 1)]);
     }
@@ -195,11 +196,21 @@ fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
         batch.create(queue, 0);
         batch.finish(None)
     };
-    let entries = [create(7), Bytes::from_static(&[9; 16]), create(8)];
+    let entries = [
+        create(QueueId(7)),
+        Bytes::from_static(&[9; 16]),
+        create(QueueId(8)),
+    ];
     machine.apply(&mut (1..).zip(entries).map(|(at, data)| committed(at, data)));
-    assert_eq!(machine.failure().expect("a failure").log_id, log_id(1, 2));
+    assert_eq!(
+        machine.failure().expect("a failure").log_id,
+        log_id(Term(1), 2)
+    );
     let replica = group.pin_replica();
-    assert_eq!(replica.queues().map(|(id, _)| id).collect::<Vec<_>>(), [7]);
+    assert_eq!(
+        replica.queues().map(|(id, _)| id).collect::<Vec<_>>(),
+        [QueueId(7)]
+    );
 
     // The chunk's kind and a magic number precede the format version.
     let mut chunk = [&[1][..], &replica.encode()].concat();
@@ -215,10 +226,10 @@ fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
 /// answered.
 #[test]
 fn commands_apply_after_removal_is_withdrawn() {
-    let change = ChangeNode { node: 2 };
+    let change = ChangeNode { node: NodeId(2) };
     let commands = [
-        (1, 1, node_up(1, 0)),
-        (2, 1, node_up(2, 0)),
+        (1, 1, node_up(NodeId(1), 0)),
+        (2, 1, node_up(NodeId(2), 0)),
         (1, 2, Command::ForgetNode(change.clone())),
         (2, 2, Command::KeepNode(change.clone())),
         // The metadata leader had not seen the withdrawal yet.
@@ -232,14 +243,14 @@ fn commands_apply_after_removal_is_withdrawn() {
 /// Simulation seed 2421.
 #[test]
 fn resent_command_of_removed_node_is_ignored() {
-    let change = ChangeNode { node: 2 };
+    let change = ChangeNode { node: NodeId(2) };
     let commands = [
-        (1, 1, node_up(1, 0)),
-        (2, 1, node_up(2, 0)),
+        (1, 1, node_up(NodeId(1), 0)),
+        (2, 1, node_up(NodeId(2), 0)),
         (1, 2, Command::ForgetNode(change.clone())),
         (1, 3, Command::NodeRemoved(change)),
-        (2, 1, node_up(2, 0)),
-        (1, 4, node_up(1, 0)),
+        (2, 1, node_up(NodeId(2), 0)),
+        (1, 4, node_up(NodeId(1), 0)),
     ];
     assert_eq!(taken(&commands), [(1, 1), (2, 1), (1, 2), (1, 3), (1, 4)]);
 }
@@ -260,7 +271,7 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
     node.join(&cluster);
     let hosted = &cluster.raft_groups().base_groups()[0];
     let beginning = LeaderInit {
-        term: 1,
+        term: LastingTerm(1),
         queues: Vec::new(),
         metadata: 6,
         formed: 0,
@@ -273,14 +284,14 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
     let first = BatchBuilder::default().finish(None);
     let applied = hosted
         .group
-        .apply((1, 1), &first, Location(1), Location(0), 0);
+        .apply((LastingTerm(1), 1), &first, Location(1), Location(0), 0);
     applied.expect("a well-formed entry");
     hosted.session.set_leader(Some(leader));
     let spec = ConsumerSpec::new(Arc::new(()), 1);
     let ticket = PendingReply::new(Question::Attach, Arc::default());
-    hosted.session.attach(7, spec, false, &ticket);
+    hosted.session.attach(QueueId(7), spec, false, &ticket);
     node.metadata()
         .take_over(9, Topology::default(), &Applied::default());
     assert!(!ticket.is_answered(), "{:?}", ticket.get());
-    assert_eq!(hosted.group.leader_term(), 0);
+    assert_eq!(hosted.group.leader_term(), LastingTerm(0));
 }

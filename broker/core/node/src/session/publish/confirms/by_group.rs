@@ -1,8 +1,7 @@
 //! Confirms that keep their order only within a replicated group, so that a group without a leader
 //! delays no other.
 
-use leveret_cluster::GroupId;
-use leveret_storage::Location;
+use leveret_bytes::{GroupId, Location};
 
 use super::{Confirms, Pending};
 use crate::session::publish::{InSession, Mark};
@@ -102,7 +101,7 @@ mod tests {
                 tag,
             });
             let part = InSession {
-                group,
+                group: GroupId(group),
                 number: 1,
                 marks: marks.collect(),
                 refused: Default::default(),
@@ -121,10 +120,13 @@ mod tests {
     #[test]
     fn group_overtakes_one_that_does_not_commit() {
         let mut confirms = interleaved();
-        let committed = |group| u64::from(group == 4);
+        let committed = |group| u64::from(group == GroupId(4));
         assert_eq!(popped(&mut confirms, committed), [(4, 0), (6, 0)]);
-        assert_eq!((confirms.oldest_part(), confirms.bytes), (Some((3, 1)), 10));
-        confirms.give_up(|part| part.group == 3);
+        assert_eq!(
+            (confirms.oldest_part(), confirms.bytes),
+            (Some((GroupId(3), 1)), 10)
+        );
+        confirms.give_up(|part| part.group == GroupId(3));
         assert_eq!(popped(&mut confirms, committed), [(2, 2), (5, 1)]);
         assert_eq!(confirms.bytes, 0);
     }

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_bytes::{GroupId, NodeId};
+use leveret_cluster::METADATA_GROUP;
 use leveret_config::Protocol;
 use leveret_queue::SessionId;
 use leveret_topology::QueueInfo;
@@ -35,9 +36,9 @@ struct State {
     /// `None` until this node has had a stream listener.
     own: Option<Endpoint>,
     /// The connection on which each peer has got `own`.
-    announced: LiteMap<u64, LinkId>,
+    announced: LiteMap<NodeId, LinkId>,
     /// The endpoint of each peer, with the boot number of the process that has sent it.
-    peers: LiteMap<u64, (u64, Endpoint)>,
+    peers: LiteMap<NodeId, (u64, Endpoint)>,
 }
 
 impl StreamAddresses {
@@ -161,9 +162,9 @@ pub struct StreamNodes {
 pub struct StreamLocator<'a> {
     client: &'a ClientSession,
     own: StreamAddress,
-    up: BTreeSet<u64>,
+    up: BTreeSet<NodeId>,
     /// The nodes that the client can be sent to.
-    addresses: LiteMap<u64, StreamAddress>,
+    addresses: LiteMap<NodeId, StreamAddress>,
     groups: LiteMap<GroupId, Option<StreamNodes>>,
 }
 
@@ -218,7 +219,7 @@ impl<'a> StreamLocator<'a> {
             (leader, &cluster.holders.voters_of(group) & &self.up)
         });
         followers.retain(|node| Some(*node) != leader);
-        let address_of = |node: &u64| self.addresses.get(node).cloned();
+        let address_of = |node: &NodeId| self.addresses.get(node).cloned();
         let mut replicas = Vec::from_iter(followers.iter().filter_map(address_of));
         if replicas.is_empty() && !followers.is_empty() {
             replicas.push(self.own.clone());

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_amqp_codec::PropertiesRef;
+use leveret_bytes::Location;
 use leveret_queue::{NewMessage, Receipt, Seq};
-use leveret_storage::Location;
 use leveret_topology::{
     ChangeBinding, Command, Destination, OwnerId, QueueInfo, Refusal, is_history_queue,
 };

@@ -5,9 +5,10 @@
 
 use std::time::{Duration, Instant};
 
+use leveret_bytes::QueueId;
 use leveret_cluster::peers::PeerState;
 use leveret_host::Age;
-use leveret_topology::{OwnerId, QueueId};
+use leveret_topology::OwnerId;
 
 use super::History;
 use crate::queues::history_gates::CLOSED_MAX;
@@ -40,7 +41,7 @@ impl Drop for Pause<'_> {
         self.part.resume(self.history, self.bind);
         if let Some(cluster) = self.part.mode.member() {
             cluster.rpc.send_to_all(&PeerRequest::ResumeHistory {
-                queue: self.history.0,
+                queue: self.history,
                 bind: self.bind,
             });
         }
@@ -57,7 +58,7 @@ impl History {
         // All binds close the gates in one order, so that none waits for another in a cycle.
         nodes.sort_unstable();
         let request = PeerRequest::PauseHistory {
-            queue: history.0,
+            queue: history,
             bind,
         };
         let mut is_complete = true;
