@@ -442,6 +442,32 @@ fn purge_needs_a_request_in_flight() {
     run.passes();
 }
 
+/// Simulation seed 1025566.
+#[test]
+fn retry_of_a_link_can_be_unroutable_after_its_refused_copy_was_dead_lettered() {
+    const LINK: QueueIndex = 8;
+    for is_refused in [true, false] {
+        let mut run = Run::new(&[DEAD_LETTERS], 1);
+        run.topology.routes[0].entry = Entry::Federated;
+        run.declare(0, "q0");
+        let vhost = crate::workload::topology::UPSTREAM_VHOST;
+        let name = "federation: route0 -> node";
+        run.event(0, LINK, Event::Declared { vhost, name });
+        run.event(0, LINK, Event::Began);
+        run.enqueue(0, LINK, 0);
+        run.event(100, LINK, Event::Delivered(1));
+        if is_refused {
+            run.event(200, 0, Event::PassedOn(1, &stored(0)));
+        } else {
+            run.event(200, 0, Event::Admitted(1, &stored(0)));
+        }
+        run.event(200, 0, Event::Enqueued(1..2));
+        (run.history.absences).push(period(Stage::Queue(0), 900, 1100));
+        let is_dropped = run.checker().ends_unroutable(0, Stage::Queue(0));
+        assert_eq!(is_dropped.is_some(), is_refused);
+    }
+}
+
 #[test]
 fn queue_that_expires_still_owes_its_dead_letters() {
     let rules = Rules {
