@@ -110,7 +110,7 @@ pub(crate) fn gather(
     moves::gather(&node.topology(), &mut facts);
     symptoms::gather(node, &mut facts);
     if scope.nodes && facts.not_started.is_none() {
-        facts.troubled_services = node.calls().troubles(window_s);
+        facts.service_problems = node.calls().problems(window_s);
     }
     facts.starting_nodes = node.admin().peers().starting();
     facts.deployment =

@@ -21,12 +21,12 @@ mod feed;
 mod fuzzing;
 mod gaps;
 mod observation;
+mod problems;
 mod rates;
 mod reader;
 mod report;
 mod table;
 mod text;
-mod troubles;
 mod view;
 
 pub use call::{CallReport, Outcome};
@@ -36,10 +36,10 @@ pub use feed::{Cursor, Feed};
 pub use fuzzing::fuzz_message;
 pub use gaps::Gap;
 pub use observation::{Client, Destination, Observation};
+pub use problems::{NodeProblems, ServiceProblem};
 pub use reader::Message;
 pub use report::{Metrics, NodeReport, Sample, Summary, SummaryRow};
 pub use table::{Counts, Series};
-pub use troubles::{NodeTroubles, ServiceTrouble};
 pub use view::View;
 
 /// One second, in microseconds.

@@ -47,20 +47,20 @@ impl CallOutcome {
 }
 
 impl Call {
-    /// The call's fate, and when its caller stopped waiting. `None` if the call neither is a
-    /// trouble nor can explain one.
-    pub(crate) fn fate(&self, now_us: u64) -> Option<(CallOutcome, u64)> {
+    /// The call's outcome, and when its caller stopped waiting. `None` if the call neither is a
+    /// problem nor can explain one.
+    pub(crate) fn problem(&self, now_us: u64) -> Option<(CallOutcome, u64)> {
         let progress = &self.progress;
         let may_explain = self.request_id.is_some() && self.is_slow(now_us);
         match (progress.verdict, &progress.reply) {
             _ if !self.is_routed => Some((CallOutcome::Unrouted, progress.sent_us)),
             (Some(Verdict::Unanswered), reply) => {
-                let fate = match (self.timely_consumer(), reply) {
+                let outcome = match (self.timely_consumer(), reply) {
                     (None, _) => CallOutcome::Unread,
                     (Some(_), None) => CallOutcome::Ignored,
                     (Some(_), Some(_)) => CallOutcome::Late,
                 };
-                Some((fate, self.deadline_us()?))
+                Some((outcome, self.deadline_us()?))
             }
             (_, Some(reply)) if self.has_fault() => Some((CallOutcome::Failed, reply.at_us)),
             (_, Some(reply)) => may_explain.then_some((CallOutcome::Slow, reply.at_us)),
@@ -72,10 +72,11 @@ impl Call {
 
 /// A call that went wrong or was slow.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct TroubledCall {
+pub(crate) struct ProblemCall {
     queue: String,
     method: String,
-    fate: CallOutcome,
+    #[serde(rename = "fate")]
+    outcome: CallOutcome,
     error: Option<String>,
     /// The hash of the request id.
     request: Option<u64>,
@@ -91,19 +92,19 @@ pub(crate) struct TroubledCall {
     age_us: u64,
 }
 
-impl TroubledCall {
+impl ProblemCall {
     pub(crate) fn new(
         call: &Call,
-        fate: CallOutcome,
+        outcome: CallOutcome,
         end_us: u64,
         context: &Context,
-    ) -> TroubledCall {
+    ) -> ProblemCall {
         let consumer = call.timely_consumer();
         let sent_us = call.progress.sent_us;
-        TroubledCall {
+        ProblemCall {
             queue: call.name.queue.clone(),
             method: call.name.method.clone(),
-            fate,
+            outcome,
             error: call.error().map(str::to_owned),
             request: call.request_id.as_ref().map(|id| hash(0, id.as_bytes())),
             caller: (call.caller.key(), call.caller.process_key()),
@@ -117,7 +118,7 @@ impl TroubledCall {
 
     /// Whether the consumer of `outer` made this call while it handled `outer`. The two calls have
     /// one request id, and this call comes from the process of that consumer.
-    fn is_within(&self, outer: &TroubledCall) -> bool {
+    fn is_within(&self, outer: &ProblemCall) -> bool {
         let Some(service) = &outer.consumer else {
             return false;
         };
@@ -130,17 +131,17 @@ impl TroubledCall {
     }
 }
 
-/// One node's part of the troubles of a virtual host.
+/// One node's part of the problems of a virtual host.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct NodeTroubles {
-    pub(crate) calls: Vec<TroubledCall>,
+pub struct NodeProblems {
+    pub(crate) calls: Vec<ProblemCall>,
     /// The rates of each row of the queues that these calls went to, with the queue's name.
     pub(crate) rates: Vec<(String, Rates)>,
 }
 
 /// What has gone wrong with the calls to one queue, on all nodes.
 #[derive(Clone, Debug, Default)]
-pub struct ServiceTrouble {
+pub struct ServiceProblem {
     /// The queue, or the routing key of calls that reached none.
     pub queue: String,
     /// The method of the latest call.
@@ -170,10 +171,10 @@ pub struct ServiceTrouble {
     pub waits_for: Option<String>,
 }
 
-impl ServiceTrouble {
-    /// Joins the nodes' lists into one trouble for each queue whose calls went wrong within
+impl ServiceProblem {
+    /// Joins the nodes' lists into one problem for each queue whose calls went wrong within
     /// `window_us`, or that such a queue waits for.
-    pub fn of(parts: Vec<NodeTroubles>, window_us: u64) -> Vec<ServiceTrouble> {
+    pub fn of(parts: Vec<NodeProblems>, window_us: u64) -> Vec<ServiceProblem> {
         let mut calls = Vec::new();
         let mut rates = BTreeMap::<String, Rates>::new();
         for part in parts {
@@ -194,47 +195,47 @@ impl ServiceTrouble {
                 .filter(|(_, call)| call.age_us <= window_us)
         };
         let mut failures = BTreeMap::<&str, usize>::new();
-        for (_, call) in recent().filter(|(_, call)| call.fate == CallOutcome::Failed) {
+        for (_, call) in recent().filter(|(_, call)| call.outcome == CallOutcome::Failed) {
             *failures.entry(&call.queue).or_default() += 1;
         }
         failures.retain(|queue, count| {
             *count >= FAILURES_MIN && failed_percent(queue) >= FAILING_PERCENT
         });
-        let harmful = recent().filter(|(_, call)| match call.fate {
+        let harmful = recent().filter(|(_, call)| match call.outcome {
             CallOutcome::Failed => failures.contains_key(call.queue.as_str()),
-            fate => fate.is_harmful(),
+            outcome => outcome.is_harmful(),
         });
         let chains = Chains::follow(&calls, harmful.map(|(at, _)| at).collect());
         let mut queues = BTreeMap::<&str, Vec<usize>>::new();
         for at in chains.waits_for.keys() {
             queues.entry(&calls[*at].queue).or_default().push(*at);
         }
-        let mut troubles = Vec::from_iter(queues.iter().map(|(queue, own)| ServiceTrouble {
+        let mut problems = Vec::from_iter(queues.iter().map(|(queue, own)| ServiceProblem {
             failed_percent: failed_percent(queue),
             ..chains.sum(own)
         }));
         // If services wait for each other, the cause is the one at which a request has stopped.
-        let targets: BTreeMap<String, String> = troubles
+        let targets: BTreeMap<String, String> = problems
             .iter()
-            .filter_map(|trouble| Some((trouble.queue.clone(), trouble.waits_for.clone()?)))
+            .filter_map(|problem| Some((problem.queue.clone(), problem.waits_for.clone()?)))
             .collect();
-        for (trouble, own) in troubles.iter_mut().zip(queues.values()) {
-            let first = targets.get(&trouble.queue);
+        for (problem, own) in problems.iter_mut().zip(queues.values()) {
+            let first = targets.get(&problem.queue);
             let path = std::iter::successors(first, |queue| targets.get(*queue));
             let is_in_cycle = path
                 .take(targets.len())
-                .any(|queue| *queue == trouble.queue);
+                .any(|queue| *queue == problem.queue);
             if is_in_cycle && own.iter().any(|at| chains.is_end(*at)) {
-                trouble.waits_for = None;
+                problem.waits_for = None;
             }
         }
-        troubles
+        problems
     }
 }
 
 /// The harmful calls, and the calls that those have waited for. A call is its index in `calls`.
 struct Chains<'a> {
-    calls: &'a [TroubledCall],
+    calls: &'a [ProblemCall],
     /// Each of these calls, with the queue that its consumer has waited for.
     waits_for: BTreeMap<usize, Option<&'a str>>,
     /// The calls that another one has waited for.
@@ -242,7 +243,7 @@ struct Chains<'a> {
 }
 
 impl<'a> Chains<'a> {
-    fn follow(calls: &'a [TroubledCall], mut pending: Vec<usize>) -> Chains<'a> {
+    fn follow(calls: &'a [ProblemCall], mut pending: Vec<usize>) -> Chains<'a> {
         let mut by_origin = BTreeMap::<(u64, u64), Vec<usize>>::new();
         for (at, call) in calls.iter().enumerate() {
             if let Some(request) = call.request {
@@ -275,15 +276,15 @@ impl<'a> Chains<'a> {
         chains
     }
 
-    /// Those of `candidates` that explain the fate of `outer`.
-    fn causes(&self, outer: &TroubledCall, candidates: &[usize]) -> Vec<usize> {
+    /// Those of `candidates` that explain the outcome of `outer`.
+    fn causes(&self, outer: &ProblemCall, candidates: &[usize]) -> Vec<usize> {
         let mut inner = Vec::from_iter(candidates.iter().copied().take(INNER_CALLS_MAX));
         inner.retain(|at| self.calls[*at].is_within(outer));
-        let has_failed = outer.fate == CallOutcome::Failed;
-        let explains = |at: &usize| match self.calls[*at].fate {
+        let has_failed = outer.outcome == CallOutcome::Failed;
+        let explains = |at: &usize| match self.calls[*at].outcome {
             CallOutcome::Failed => has_failed,
             CallOutcome::Open => !has_failed,
-            fate => fate != CallOutcome::Slow,
+            outcome => outcome != CallOutcome::Slow,
         };
         if inner.iter().any(explains) {
             inner.retain(explains);
@@ -302,33 +303,33 @@ impl<'a> Chains<'a> {
     }
 
     /// Adds up the calls of one queue, which are sorted with the latest first.
-    fn sum(&self, own: &[usize]) -> ServiceTrouble {
-        let mut trouble = ServiceTrouble::default();
+    fn sum(&self, own: &[usize]) -> ServiceProblem {
+        let mut problem = ServiceProblem::default();
         // A consumer that waits with one call may have left its other calls in its prefetch.
         let mut waiting = BTreeSet::new();
         let mut takers = Vec::new();
         for at in own {
             let call = &self.calls[*at];
             if at == &own[0] {
-                trouble.queue.clone_from(&call.queue);
-                trouble.method.clone_from(&call.method);
+                problem.queue.clone_from(&call.queue);
+                problem.method.clone_from(&call.method);
             }
-            *match call.fate {
-                CallOutcome::Open | CallOutcome::Slow => &mut trouble.slow,
-                CallOutcome::Failed => &mut trouble.failed,
-                CallOutcome::Ignored | CallOutcome::Late => &mut trouble.unanswered,
-                CallOutcome::Unread => &mut trouble.unread,
-                CallOutcome::Unrouted => &mut trouble.unrouted,
+            *match call.outcome {
+                CallOutcome::Open | CallOutcome::Slow => &mut problem.slow,
+                CallOutcome::Failed => &mut problem.failed,
+                CallOutcome::Ignored | CallOutcome::Late => &mut problem.unanswered,
+                CallOutcome::Unread => &mut problem.unread,
+                CallOutcome::Unrouted => &mut problem.unrouted,
             } += 1;
-            trouble.late_replies += u64::from(call.fate == CallOutcome::Late);
-            if call.fate == CallOutcome::Failed && trouble.error.is_none() {
-                trouble.error.clone_from(&call.error);
+            problem.late_replies += u64::from(call.outcome == CallOutcome::Late);
+            if call.outcome == CallOutcome::Failed && problem.error.is_none() {
+                problem.error.clone_from(&call.error);
             }
             if let Some(consumer) = &call.consumer {
                 takers.push((consumer, call.has_consumer_closed));
                 if let Some(queue) = self.waits_for[at] {
                     waiting.insert(consumer.key());
-                    trouble.waits_for.get_or_insert_with(|| queue.to_owned());
+                    problem.waits_for.get_or_insert_with(|| queue.to_owned());
                 }
             }
         }
@@ -336,14 +337,14 @@ impl<'a> Chains<'a> {
         takers.retain(|(consumer, _)| seen.insert(consumer.key()));
         if takers.len() > waiting.len() {
             takers.retain(|(consumer, _)| !waiting.contains(&consumer.key()));
-            trouble.waits_for = None;
+            problem.waits_for = None;
         }
-        trouble.have_consumers_closed =
+        problem.have_consumers_closed =
             !takers.is_empty() && takers.iter().all(|(_, has_closed)| *has_closed);
-        trouble.consumers = takers
+        problem.consumers = takers
             .into_iter()
             .map(|(consumer, _)| consumer.clone())
             .collect();
-        trouble
+        problem
     }
 }

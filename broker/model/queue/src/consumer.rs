@@ -2,7 +2,7 @@
 
 mod late;
 mod room;
-mod rounds;
+mod round_robin;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use self::late::LateConsumers;
 pub(crate) use self::room::STALL_MS;
 use self::room::{Awaiting, Pace};
-use self::rounds::{Neighbours, Rounds};
+use self::round_robin::{Neighbours, RoundRobins};
 use crate::account::Reason;
 use crate::queue::Place;
 use crate::ready::{Hot, push_with};
@@ -451,7 +451,7 @@ pub(crate) struct Consumers {
     /// The indexes of the empty `slots`.
     #[allow(clippy::box_collection, reason = "keeps an idle queue small")]
     free: Option<Box<BTreeSet<u32>>>,
-    rounds: Rounds,
+    round_robins: RoundRobins,
     awaiting: Awaiting,
     /// The sum of all consumers' `promised`.
     pub promised: u64,
@@ -637,7 +637,7 @@ impl Consumers {
     pub fn next(&self) -> Option<u32> {
         match self.served {
             Some((index, _)) => Some(index),
-            None => self.rounds.first(),
+            None => self.round_robins.first(),
         }
     }
 

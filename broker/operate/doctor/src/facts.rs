@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_bytes::{GroupId, QueueId};
-use leveret_calls::ServiceTrouble;
+use leveret_calls::ServiceProblem;
 use leveret_topology::{AccessChange, Name};
 use serde::{Deserialize, Serialize};
 
@@ -113,7 +113,7 @@ pub struct Facts {
     /// The members that run with another disk than the cluster knows.
     pub wiped_nodes: Vec<String>,
     /// The services whose calls went wrong within the window, with their virtual hosts.
-    pub troubled_services: Vec<(Name, ServiceTrouble)>,
+    pub service_problems: Vec<(Name, ServiceProblem)>,
     /// For how long each absent node has been seen to be absent. This can be 5 s too short.
     pub absent_ms: BTreeMap<String, u64>,
     /// The misspelled arguments of queues and exchanges.
@@ -481,7 +481,7 @@ pub enum StartObstacle {
     Mismatch,
 }
 
-/// The signs of trouble that only a queue's leader sees. Nodes exchange this as JSON, so the field
+/// The symptoms that only a queue's leader sees. Nodes exchange this as JSON, so the field
 /// names are part of the cluster protocol.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -3,7 +3,7 @@
 //! `tests/http/test_doctor_outages.py` brings the main ones about on real nodes.
 
 use leveret_bytes::QueueId;
-use leveret_calls::{Client, ServiceTrouble};
+use leveret_calls::{Client, ServiceProblem};
 
 use crate::Severity::{Notice, Serious};
 use crate::facts::*;
@@ -97,16 +97,16 @@ impl Cloud {
     }
 
     /// The calls to a queue, which a process on `host` has taken through node `b@h`.
-    fn calls(&mut self, queue: &str, host: &str) -> &mut ServiceTrouble {
+    fn calls(&mut self, queue: &str, host: &str) -> &mut ServiceProblem {
         let connection = format!("{host}:4000 -> 10.0.0.1:5672");
         let consumer = (!host.is_empty()).then(|| Client::new(&connection, "", "nova", "b@h", 0));
-        let trouble = ServiceTrouble {
+        let problem = ServiceProblem {
             queue: queue.to_owned(),
             consumers: consumer.into_iter().collect(),
-            ..ServiceTrouble::default()
+            ..ServiceProblem::default()
         };
-        let all = &mut self.facts.troubled_services;
-        all.push(("/".into(), trouble));
+        let all = &mut self.facts.service_problems;
+        all.push(("/".into(), problem));
         &mut all.last_mut().unwrap().1
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_calls::{
-    Cursor, Feed, Gap, Metrics, NodeReport, NodeTroubles, ServiceTrouble, Summary, View,
+    Cursor, Feed, Gap, Metrics, NodeProblems, NodeReport, ServiceProblem, Summary, View,
 };
 use leveret_topology::{Name, NodeInfo};
 use parking_lot::MutexGuard;
@@ -54,10 +54,10 @@ crate::queries! {
 
     /// The node's calls in a virtual host that went wrong in the last `window_s` seconds.
     pub(crate) struct CallStalls { vhost: Name, window_s: u64 }
-    fn answer(&self, calls: &Calls) -> Option<NodeTroubles> {
+    fn answer(&self, calls: &Calls) -> Option<NodeProblems> {
         let view = calls.updated(&self.vhost)?;
         let stepped_ms = calls.base.clock.stepped_ms();
-        Some(view.lock().troubles(in_us(self.window_s), stepped_ms, calls.now_us()))
+        Some(view.lock().problems(in_us(self.window_s), stepped_ms, calls.now_us()))
     }
 }
 
@@ -115,18 +115,18 @@ impl Calls {
 
     /// The services whose calls went wrong in the last `window_s` seconds, on all nodes, with their
     /// virtual hosts. Blocks.
-    pub fn troubles(&self, window_s: u64) -> Vec<(Name, ServiceTrouble)> {
-        let mut troubles = Vec::new();
+    pub fn problems(&self, window_s: u64) -> Vec<(Name, ServiceProblem)> {
+        let mut problems = Vec::new();
         for vhost in self.base.call_views.all().into_keys() {
             let query = CallStalls { vhost, window_s };
             let parts = self.mode.nodes().ask_all(self, &query, LIST_TIMEOUT);
-            let sums = ServiceTrouble::of(parts.values().collect(), in_us(window_s));
-            troubles.extend(
+            let sums = ServiceProblem::of(parts.values().collect(), in_us(window_s));
+            problems.extend(
                 sums.into_iter()
-                    .map(|trouble| (query.vhost.clone(), trouble)),
+                    .map(|problem| (query.vhost.clone(), problem)),
             );
         }
-        troubles
+        problems
     }
 
     /// This node's metrics, by virtual host.
@@ -170,7 +170,7 @@ impl Calls {
         }
     }
 
-    /// Locks a view for its next step, and tells it whether this node is in trouble itself.
+    /// Locks a view for its next step, and tells it whether this node is itself degraded.
     fn step<'a>(&self, view: &'a SharedView) -> MutexGuard<'a, View> {
         let has_majority = (self.mode).is_standalone_or(|member| member.detector.has_majority());
         let mut view = view.lock();

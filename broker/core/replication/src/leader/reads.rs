@@ -17,14 +17,14 @@ enum Read {
     Request(ToLeader),
 }
 
-type CopyRound = Vec<(SessionId, Read)>;
+type ReadRound = Vec<(SessionId, Read)>;
 
 /// The reads of one era that wait. A connection has a bounded number of open requests.
 #[derive(Default)]
 pub(super) struct Reads {
     /// The reads that arrived before the confirmation in flight began, if there is one.
-    current: Option<CopyRound>,
-    next: CopyRound,
+    current: Option<ReadRound>,
+    next: ReadRound,
     /// The requests of a confirmed round are running, and need no further confirmation.
     is_answering: bool,
 }
@@ -38,7 +38,7 @@ impl Reads {
     }
 
     /// The round in which a session's consumer waits to be attached.
-    fn round_of(&mut self, session: SessionId, key: ConsumerKey) -> Option<&mut CopyRound> {
+    fn round_of(&mut self, session: SessionId, key: ConsumerKey) -> Option<&mut ReadRound> {
         let is_attach = |(owner, read): &(SessionId, Read)| match read {
             Read::Request(ToLeader::Attach { attach, .. }) => {
                 (*owner, attach.key) == (session, key)
@@ -52,7 +52,7 @@ impl Reads {
 
 impl ReplicatedGroup {
     /// The round for a read that arrives now, or `None` if it needs no confirmation.
-    fn join_round<'a>(&self, leading: &'a mut LeaderState) -> Option<&'a mut CopyRound> {
+    fn join_round<'a>(&self, leading: &'a mut LeaderState) -> Option<&'a mut ReadRound> {
         let (leader, reads) = (self.leader_of(leading.epoch), &mut leading.reads);
         if reads.is_answering {
             None

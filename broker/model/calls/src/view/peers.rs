@@ -19,19 +19,19 @@ const PAUSE_US: u64 = 3 * SECOND;
 pub(super) struct OwnState {
     /// When the view last made a step.
     active_us: Option<u64>,
-    /// This node's own trouble, and the time until which that explains a peer's silence.
-    trouble: Option<(Gap, u64)>,
+    /// This node's own problem, and the time until which that explains a peer's silence.
+    problem: Option<(Gap, u64)>,
 }
 
 impl OwnState {
-    fn trouble(&self, now_us: u64) -> Option<Gap> {
-        let (gap, until_us) = self.trouble.as_ref()?;
+    fn problem(&self, now_us: u64) -> Option<Gap> {
+        let (gap, until_us) = self.problem.as_ref()?;
         (now_us < *until_us).then(|| gap.clone())
     }
 
     /// The reason why this node has had no answer from `peer`.
     fn silence_of(&self, peer: &str, now_us: u64) -> Gap {
-        let own = self.trouble(now_us);
+        let own = self.problem(now_us);
         own.unwrap_or_else(|| Gap::Unreachable(peer.to_owned()))
     }
 }
@@ -73,7 +73,7 @@ impl View {
         let gap = if paused_us >= PAUSE_US {
             Gap::Paused(name.to_owned())
         } else if !has_majority {
-            let known = self.own.trouble(now_us);
+            let known = self.own.problem(now_us);
             known.unwrap_or_else(|| Gap::CutOff(name.to_owned()))
         } else {
             return;
@@ -82,7 +82,7 @@ impl View {
         if paused_us >= PEER_TIMEOUT_US {
             self.gaps.doubt(gap.clone(), now_us + RECONNECT_US);
         }
-        self.own.trouble = Some((gap, now_us + PEER_TIMEOUT_US));
+        self.own.problem = Some((gap, now_us + PEER_TIMEOUT_US));
     }
 
     /// The position from which this node needs a peer's sightings.

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use super::View;
 use crate::call::{Call, Context, Outcome};
+use crate::problems::{NodeProblems, ProblemCall};
 use crate::rates::RECENT_MS;
 use crate::report::{LISTED_MAX, Metrics, NodeReport, NodeRow, rank};
 use crate::table::Row;
-use crate::troubles::{NodeTroubles, TroubledCall};
 
-/// The most calls in one node's [`NodeTroubles`].
+/// The most calls in one node's [`NodeProblems`].
 const TROUBLED_MAX: usize = 4000;
 
 impl View {
@@ -88,18 +88,18 @@ impl View {
 
     /// The calls that went wrong within the last `window_us`, and the slow ones that they may have
     /// waited for.
-    pub fn troubles(&self, window_us: u64, stepped_ms: i64, now_us: u64) -> NodeTroubles {
+    pub fn problems(&self, window_us: u64, stepped_ms: i64, now_us: u64) -> NodeProblems {
         let all = self.calls.values().map(Box::as_ref).chain(&self.notable);
         let mut found = Vec::from_iter(all.filter_map(|call| {
-            let (fate, end_us) = call.fate(now_us)?;
+            let (outcome, end_us) = call.problem(now_us)?;
             let age_us = now_us.saturating_sub(end_us);
             // A call that another one waited for can have ended long before that one's timeout.
             let may_matter = age_us <= window_us.saturating_mul(2);
-            may_matter.then_some((fate, end_us, call))
+            may_matter.then_some((outcome, end_us, call))
         }));
         if found.len() > TROUBLED_MAX {
-            found.select_nth_unstable_by_key(TROUBLED_MAX, |(fate, end_us, _)| {
-                (!fate.is_harmful(), Reverse(*end_us))
+            found.select_nth_unstable_by_key(TROUBLED_MAX, |(outcome, end_us, _)| {
+                (!outcome.is_harmful(), Reverse(*end_us))
             });
             found.truncate(TROUBLED_MAX);
         }
@@ -112,8 +112,8 @@ impl View {
         let rows = self.table.rows.values();
         let rows = rows.filter(|row| queues.contains(&row.name.queue));
         let rates = rows.map(|row| (row.name.queue.clone(), row.rates.read(now_us)));
-        let describe = |&(fate, end_us, call)| TroubledCall::new(call, fate, end_us, &context);
-        NodeTroubles {
+        let describe = |&(outcome, end_us, call)| ProblemCall::new(call, outcome, end_us, &context);
+        NodeProblems {
             calls: found.iter().map(describe).collect(),
             rates: rates.collect(),
         }

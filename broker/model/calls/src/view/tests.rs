@@ -7,10 +7,10 @@ use crate::SECOND;
 use crate::call::Outcome;
 use crate::feed::SIGHTINGS_MAX;
 use crate::observation::{Client, Destination};
+use crate::problems::{NodeProblems, ServiceProblem};
 use crate::reader::tests::{Encoded, envelope, message, properties};
 use crate::report::Summary;
 use crate::table::{ROWS_MAX, SERIES_MAX};
-use crate::troubles::{NodeTroubles, ServiceTrouble};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -494,16 +494,16 @@ fn chain(calls: &[&str]) -> Vec<String> {
     let now_us = 60 * SECOND + 1;
     let parts = views.map(|mut view| {
         view.tick(&[], false, now_us);
-        let json = serde_json::to_string(&view.troubles(10 * SECOND, 0, now_us)).unwrap();
-        serde_json::from_str::<NodeTroubles>(&json).unwrap()
+        let json = serde_json::to_string(&view.problems(10 * SECOND, 0, now_us)).unwrap();
+        serde_json::from_str::<NodeProblems>(&json).unwrap()
     });
-    let troubles = ServiceTrouble::of(parts.into(), 10 * SECOND).into_iter();
-    troubles
-        .map(|trouble| {
+    let problems = ServiceProblem::of(parts.into(), 10 * SECOND).into_iter();
+    problems
+        .map(|problem| {
             format!(
                 "{} {}",
-                trouble.queue,
-                trouble.waits_for.unwrap_or_default()
+                problem.queue,
+                problem.waits_for.unwrap_or_default()
             )
         })
         .collect()

@@ -1,29 +1,29 @@
 //! The round-robins of a queue's active consumers, one for each priority.
 //!
-//! A round is a circular doubly linked list through the consumers, so that any of them leaves it in
-//! constant time.
+//! A round-robin is a circular doubly linked list through the consumers, so that any of them
+//! leaves it in constant time.
 
 use std::collections::BTreeMap;
 
 use super::{Consumer, ConsumerSlot, Consumers, State};
 
-/// The indexes of an active consumer's neighbours in its round.
+/// The indexes of an active consumer's neighbours in its round-robin.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Neighbours {
     previous: u32,
     next: u32,
 }
 
-/// The index of the first consumer of each round, by priority.
+/// The index of the first consumer of each round-robin, by priority.
 #[derive(Debug, Default)]
-pub(super) struct Rounds {
+pub(super) struct RoundRobins {
     /// Kept apart, so that a queue with one priority allocates nothing.
     highest: Option<(i32, u32)>,
     #[allow(clippy::box_collection, reason = "keeps an idle queue small")]
     lower: Option<Box<BTreeMap<i32, u32>>>,
 }
 
-impl Rounds {
+impl RoundRobins {
     /// The first consumer of the highest priority.
     #[inline]
     pub(super) fn first(&self) -> Option<u32> {
@@ -72,10 +72,10 @@ impl Consumers {
         }
     }
 
-    /// Appends a consumer to the round of its priority.
+    /// Appends a consumer to the round-robin of its priority.
     pub(super) fn join_round(&mut self, index: u32, priority: i32) {
-        let Some(&mut first) = self.rounds.first_mut(priority) else {
-            self.rounds.insert(priority, index);
+        let Some(&mut first) = self.round_robins.first_mut(priority) else {
+            self.round_robins.insert(priority, index);
             return self.connect(index, index);
         };
         self.connect(self.neighbours(first).previous, index);
@@ -85,10 +85,14 @@ impl Consumers {
     pub(super) fn leave_round(&mut self, index: u32, priority: i32) {
         let Neighbours { previous, next } = self.neighbours(index);
         if next == index {
-            return self.rounds.remove(priority);
+            return self.round_robins.remove(priority);
         }
         self.connect(previous, next);
-        if let Some(first) = self.rounds.first_mut(priority).filter(|it| **it == index) {
+        if let Some(first) = self
+            .round_robins
+            .first_mut(priority)
+            .filter(|it| **it == index)
+        {
             *first = next;
         }
     }
@@ -96,8 +100,8 @@ impl Consumers {
     /// Makes the first consumer of the highest priority the last.
     #[inline]
     pub(super) fn rotate_round(&mut self) {
-        if let Some((priority, first)) = self.rounds.highest {
-            self.rounds.highest = Some((priority, self.neighbours(first).next));
+        if let Some((priority, first)) = self.round_robins.highest {
+            self.round_robins.highest = Some((priority, self.neighbours(first).next));
         }
     }
 
@@ -109,7 +113,7 @@ impl Consumers {
         })
     }
 
-    /// Sorts each round. A consumer without a position goes last, once its window has room.
+    /// Sorts each round-robin. A consumer without a position goes last, once its window has room.
     pub fn sort_turns(&mut self, position: impl Fn(ConsumerSlot) -> Option<usize>) {
         let mut slots = Vec::from_iter(self.turns().map(|slot| (position(slot), slot.index)));
         slots.sort_by_key(|(position, _)| position.unwrap_or(usize::MAX));
@@ -124,9 +128,9 @@ impl Consumers {
     /// The active consumers, in the order in which they get messages.
     #[inline]
     pub(super) fn active(&self) -> impl Iterator<Item = &Consumer> {
-        let lower = self.rounds.lower.as_ref().map(|lower| lower.values());
+        let lower = self.round_robins.lower.as_ref().map(|lower| lower.values());
         let mut lower = lower.unwrap_or_default().rev().copied();
-        let (mut first, mut next) = (self.rounds.first(), self.rounds.first());
+        let (mut first, mut next) = (self.round_robins.first(), self.round_robins.first());
         std::iter::from_fn(move || {
             let consumer = self.at(next?)?;
             next = Some(consumer.neighbours.next);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use leveret_calls::ServiceTrouble;
+use leveret_calls::ServiceProblem;
 
 use crate::causes::{self, Suspect};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
@@ -12,39 +12,39 @@ use crate::rank::Harm;
 use crate::shell::ctl;
 use crate::text::{counted, duration, host_of, quoted, some_of};
 
-/// From this many lost calls on, a service's trouble is serious.
+/// From this many lost calls on, a service's problem is serious.
 const SERIOUS_CALLS: u64 = 3;
 
-/// Adds a finding for each troubled service, or adds its calls to the finding that explains them.
+/// Adds a finding for each service with a problem, or adds its calls to the finding that explains them.
 /// The findings about queues and consumers must exist.
 pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     // As in the view, only a user who may monitor the virtual host sees its calls.
-    let troubles = facts.troubled_services.iter();
-    let troubles = Vec::from_iter(troubles.filter(|(vhost, _)| scope.nodes && scope.has(vhost)));
-    if troubles.is_empty() {
+    let problems = facts.service_problems.iter();
+    let problems = Vec::from_iter(problems.filter(|(vhost, _)| scope.nodes && scope.has(vhost)));
+    if problems.is_empty() {
         return;
     }
     let queues = facts.queues.iter();
     let queues: HashMap<_, _> = queues.map(|q| ((&*q.vhost, &*q.name), q)).collect();
     let by_queue = causes::by_queue(findings);
-    let explained = troubles.iter().map(|(vhost, trouble)| {
+    let explained = problems.iter().map(|(vhost, problem)| {
         by_queue
-            .get(&(vhost.as_str(), trouble.queue.as_str()))
+            .get(&(vhost.as_str(), problem.queue.as_str()))
             .copied()
     });
-    for ((vhost, trouble), known) in troubles.iter().zip(Vec::from_iter(explained)) {
+    for ((vhost, problem), known) in problems.iter().zip(Vec::from_iter(explained)) {
         let queue = queues
-            .get(&(vhost.as_str(), trouble.queue.as_str()))
+            .get(&(vhost.as_str(), problem.queue.as_str()))
             .copied();
-        let state = State::of(trouble, queue);
+        let state = State::of(problem, queue);
         let known = known.filter(|at| state.is_explained_by(&findings[*at]));
         let at = known.unwrap_or_else(|| {
-            findings.push(about(vhost, trouble, state));
+            findings.push(about(vhost, problem, state));
             findings.len() - 1
         });
-        add_calls(&mut findings[at], trouble, state, facts.window_s);
+        add_calls(&mut findings[at], problem, state, facts.window_s);
     }
-    let unrouted = troubles.iter().filter(|(_, trouble)| trouble.unrouted > 0);
+    let unrouted = problems.iter().filter(|(_, problem)| problem.unrouted > 0);
     let unrouted: HashMap<_, _> = unrouted.map(|(v, t)| (v.as_str(), &t.queue)).collect();
     for finding in findings
         .iter_mut()
@@ -84,24 +84,24 @@ enum State {
 }
 
 impl State {
-    fn of(trouble: &ServiceTrouble, queue: Option<&Queue>) -> State {
+    fn of(problem: &ServiceProblem, queue: Option<&Queue>) -> State {
         let consumers = queue.map_or(0, Queue::readers);
         let ready = queue.and_then(|queue| queue.now).map_or(0, |now| now.ready);
-        let ignored = trouble.unanswered - trouble.late_replies;
-        let missed = trouble.unread + trouble.unrouted;
-        if trouble.unrouted > 0 && consumers == 0 {
+        let ignored = problem.unanswered - problem.late_replies;
+        let missed = problem.unread + problem.unrouted;
+        if problem.unrouted > 0 && consumers == 0 {
             State::Unrouted
-        } else if trouble.unread > 0 && consumers == 0 {
+        } else if problem.unread > 0 && consumers == 0 {
             State::Absent
-        } else if trouble.waits_for.is_some() {
+        } else if problem.waits_for.is_some() {
             State::Waiting
-        } else if ignored > 0 && trouble.have_consumers_closed {
+        } else if ignored > 0 && problem.have_consumers_closed {
             State::Disconnected
-        } else if trouble.failed > trouble.unanswered + trouble.slow + missed {
+        } else if problem.failed > problem.unanswered + problem.slow + missed {
             State::Failing
         } else if ignored > 0 {
             State::Hung
-        } else if trouble.late_replies + trouble.slow > 0 {
+        } else if problem.late_replies + problem.slow > 0 {
             State::Slow
         } else if ready > 0 {
             State::Backlogged
@@ -132,8 +132,8 @@ impl State {
     }
 }
 
-fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
-    let awaited = quoted(trouble.waits_for.as_deref().unwrap_or_default());
+fn about(vhost: &str, problem: &ServiceProblem, state: State) -> Finding {
+    let awaited = quoted(problem.waits_for.as_deref().unwrap_or_default());
     let waits = format!("waits for the service of queue {awaited}");
     let (predicate, advice) = match state {
         State::Unrouted => (
@@ -158,7 +158,7 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
             "takes calls and does not answer",
             "Read the service's log, and restart it if it hangs.",
         ),
-        State::Slow if trouble.late_replies > 0 => (
+        State::Slow if problem.late_replies > 0 => (
             "answers calls after their timeout",
             "Give the service more workers, or give its callers a longer timeout.",
         ),
@@ -176,7 +176,7 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
         ),
         State::Returned => ("missed calls, and takes them again", "No action is needed."),
     };
-    let has_timeouts = trouble.unanswered + trouble.unread + trouble.slow > 0;
+    let has_timeouts = problem.unanswered + problem.unread + problem.slow > 0;
     let kind = match state {
         State::Unrouted => Kind::Unroutable,
         State::Absent => Kind::NoConsumer,
@@ -184,18 +184,18 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
         State::Waiting if !has_timeouts => Kind::CallsFailing,
         _ => Kind::CallsUnanswered,
     };
-    let queue = &trouble.queue;
+    let queue = &problem.queue;
     let subject = format!(
         "The service of queue {} in vhost {}",
         quoted(queue),
         quoted(vhost)
     );
-    let awaited = trouble
+    let awaited = problem
         .waits_for
         .clone()
         .filter(|_| state == State::Waiting);
     // A hung node holds the replies of its clients.
-    let nodes = BTreeSet::from_iter(trouble.consumers.iter().map(|consumer| &consumer.node));
+    let nodes = BTreeSet::from_iter(problem.consumers.iter().map(|consumer| &consumer.node));
     let node = nodes
         .first()
         .filter(|_| nodes.len() == 1 && state != State::Failing);
@@ -211,26 +211,26 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
     finding
 }
 
-/// Adds the figures of a trouble to a finding about its queue.
-fn add_calls(finding: &mut Finding, trouble: &ServiceTrouble, state: State, window_s: u64) {
-    let error = trouble
+/// Adds the figures of a problem to a finding about its queue.
+fn add_calls(finding: &mut Finding, problem: &ServiceProblem, state: State, window_s: u64) {
+    let error = problem
         .error
         .as_deref()
         .map_or("an error".to_owned(), quoted);
-    let share = format!("which is {} % of its recent calls", trouble.failed_percent);
+    let share = format!("which is {} % of its recent calls", problem.failed_percent);
     let figures = [
-        (trouble.unanswered, "timed out after delivery".to_owned()),
+        (problem.unanswered, "timed out after delivery".to_owned()),
         (
-            trouble.unread,
-            format!("to {} timed out unread", quoted(&trouble.queue)),
+            problem.unread,
+            format!("to {} timed out unread", quoted(&problem.queue)),
         ),
-        (trouble.unrouted, "reached no queue".to_owned()),
+        (problem.unrouted, "reached no queue".to_owned()),
         (
-            trouble.failed,
+            problem.failed,
             format!("failed, {share}, the latest with {error},"),
         ),
         (
-            trouble.slow,
+            problem.slow,
             "delayed other services beyond their timeout".to_owned(),
         ),
     ];
@@ -251,7 +251,7 @@ fn add_calls(finding: &mut Finding, trouble: &ServiceTrouble, state: State, wind
         finding.harm = finding.harm.min(Harm::SomeClients);
         finding.calls += calls;
     }
-    if let Some(latest) = trouble.consumers.first() {
+    if let Some(latest) = problem.consumers.first() {
         let name = (!latest.name.is_empty()).then(|| format!(", named {}", quoted(&latest.name)));
         finding.evidence.push(format!(
             "The latest call went to connection {} of user {}{}.",
@@ -259,7 +259,7 @@ fn add_calls(finding: &mut Finding, trouble: &ServiceTrouble, state: State, wind
             quoted(&latest.user),
             name.unwrap_or_default()
         ));
-        let hosts = trouble
+        let hosts = problem
             .consumers
             .iter()
             .map(|consumer| host_of(&consumer.connection));
@@ -275,9 +275,9 @@ fn add_calls(finding: &mut Finding, trouble: &ServiceTrouble, state: State, wind
             .host
             .get_or_insert_with(|| host_of(&latest.connection).to_owned());
     }
-    if !trouble.method.is_empty() {
+    if !problem.method.is_empty() {
         finding
             .evidence
-            .push(format!("The method was {}.", quoted(&trouble.method)));
+            .push(format!("The method was {}.", quoted(&problem.method)));
     }
 }
