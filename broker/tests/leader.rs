@@ -2073,7 +2073,7 @@ fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
         leveret_storage::RecordKind::Entry,
     );
     let at = journal.append(kind, 0, GroupId(256), 0, 0, payload.clone(), false);
-    let (at, entry) = (Location(at.expect("appended").0), (group.leader.term, 100));
+    let (at, entry) = (at.expect("appended"), (group.leader.term, 100));
     *group.index.lock() = 100;
     let applied = group.group.apply(entry, &payload, at, Location(0), NOW_MS);
     applied.expect("a well-formed entry");

@@ -2,7 +2,7 @@
 //!
 //! Give an id a type if private code carries it beside another number. Wrap it where it is created,
 //! decoded or read from a stored or sent record, and unwrap it only at the same kinds of places.
-//! The ids that several crates share, such as [`leveret_bytes::MemberId`], are in `leveret-bytes`.
+//! The ids that several crates share, such as [`leveret_bytes::NodeId`], are in `leveret-bytes`.
 
 /// The [number](crate::boot) of one run of a node's process. A later run has a higher one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,5 +1,6 @@
 """The groups of crates, the groups of the node's modules, and the modules inside a group import in one direction."""
 
+import re
 import tomllib
 
 import pytest
@@ -112,3 +113,14 @@ def test_report_names_the_importing_line(tmp_path):
     _, edge, line = layout.describe_cycles(imports_of_crate(tmp_path, "mod child;"))
     assert edge.strip() == "low -> high"
     assert line.endswith("low/child.rs:2: super::super::high")
+
+
+def test_each_query_has_a_row_in_the_table():
+    """Without a row, only the asking node would answer."""
+    text = "\n".join(file.read_text() for file in (ROOT / "broker").rglob("*.rs"))
+    definitions = "".join(re.findall(r"^(?:\w+::)?queries! \{\n.*?^\}", text, re.MULTILINE | re.DOTALL))
+    queries = set(re.findall(r"^    (?:pub\S* )?struct (\w+)", definitions, re.MULTILINE))
+    queries |= set(re.findall(r"^impl (?:\w+::)*Query for (\w+)", text, re.MULTILINE))
+    rows = "".join(re.findall(r"handlers! \{\n.*?^\};", text, re.MULTILINE | re.DOTALL))
+    assert len(queries) > 50
+    assert not queries - set(re.findall(r"\w+", rows))

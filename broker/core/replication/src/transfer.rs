@@ -475,7 +475,7 @@ mod tests {
             payload.clone(),
             false,
         );
-        let at = Location(at.expect("room").0);
+        let at = at.expect("room");
         group
             .apply((LastingTerm(1), index), &payload, at, Location::ZERO, 1)
             .expect("a well-formed entry");

@@ -62,7 +62,7 @@ impl Writer {
         let (journal, payload) = (&self.journal, entry.finish(None).to_bytes());
         let at = journal.append(RecordKind::Entry, 0, group, 0, 0, payload, true);
         journal.wait_durable(journal.end()).expect("written");
-        Location(at.expect("appended").0)
+        at.expect("appended")
     }
 
     /// Ends the first segment.

@@ -8,9 +8,9 @@ use leveret_bytes::NodeId;
 
 use crate::Base;
 use crate::replicas::mode::Mode;
-use crate::replicas::peer_clocks::decode_wall_ms;
+use crate::replicas::peer_clocks::ReadClocks;
+use crate::replicas::rpc::PeerRpc;
 use crate::replicas::rpc::query::Nodes;
-use crate::replicas::rpc::{PeerRequest, PeerRpc};
 
 /// The names, states and clocks of the peers.
 pub struct Peers {
@@ -84,6 +84,6 @@ impl Peers {
 
     /// The clock of a peer's host in Unix milliseconds, or `None` after `timeout`.
     pub fn wall_ms_of(&self, node: NodeId, timeout: Duration) -> Option<u64> {
-        decode_wall_ms(&self.rpc()?.ask(node, &PeerRequest::Clock, timeout)?)
+        Some(self.rpc()?.ask(node, &ReadClocks {}, timeout)?.wall_ms)
     }
 }

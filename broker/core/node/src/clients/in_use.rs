@@ -1,7 +1,7 @@
 //! Counts open connections and channels per user and virtual host, to enforce their limits.
 //!
 //! Each node counts its own. The limits apply to the whole cluster, so a connection that is subject
-//! to one asks the peers for their counts (`PeerRequest::InUse`).
+//! to one asks the peers for their counts (`CountInUse`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Add;

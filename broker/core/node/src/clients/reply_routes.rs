@@ -67,17 +67,6 @@ pub enum Taken {
     No = 3,
 }
 
-impl Taken {
-    /// Decodes the answer of the consumer's node. No answer counts as `No`.
-    pub(crate) fn of(answer: Option<&[u8]>) -> Taken {
-        match answer {
-            Some([1]) => Taken::Yes,
-            Some([2]) => Taken::Gone,
-            _ => Taken::No,
-        }
-    }
-}
-
 /// A connection's outbox and the connection's handle for the consumer.
 type Consumer = (Arc<Outbox>, u64);
 

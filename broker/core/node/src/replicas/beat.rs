@@ -18,8 +18,35 @@ use parking_lot::Mutex;
 
 use crate::Base;
 use crate::replicas::groups::Groups;
-use crate::replicas::peer_clocks::PeerClocks;
-use crate::replicas::rpc::{OnResponse, PeerRequest, PeerRpc};
+use crate::replicas::peer_clocks::{ClockReading, PeerClocks};
+use crate::replicas::rpc::{Answer, OnResponse, PeerRpc, Request, Sending, code};
+
+/// A beat, with the lease offers of the sender's idle groups.
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Beat<'a>(pub &'a [u8]);
+
+impl<'a> Request<'a> for Beat<'a> {
+    const CODE: u8 = code::BEAT;
+    const SENDING: Sending = Sending::Urgent;
+    type Answer = BeatAnswer;
+
+    fn encode(&self) -> Option<(Vec<u8>, Bytes)> {
+        Some(([&[1], self.0].concat(), Bytes::new()))
+    }
+
+    fn decode(body: &'a Bytes) -> Option<Self> {
+        body.strip_prefix(&[1]).map(Beat)
+    }
+}
+
+#[cfg_attr(test, derive(Debug, PartialEq))]
+pub(crate) struct BeatAnswer {
+    clocks: ClockReading,
+    /// The replies to the offers.
+    replies: Bytes,
+    /// The response to the lease poll.
+    lease: Bytes,
+}
 
 /// Sends and answers beats.
 pub(crate) struct Beats {
@@ -57,40 +84,55 @@ impl Beats {
         let offers = self.offers.lock().remove(&node);
         let offered = offers.as_ref().map_or(&[][..], LeaseOffers::body).to_vec();
         let (this, asked_ms, sent) = (Arc::clone(self), self.base.now_ms(), leveret_host::now());
-        let on_response = move |response: Option<Bytes>| {
-            let parts = response.and_then(decode_response);
-            if let Some([clock, ..]) = &parts {
+        self.rpc.send(node, &Beat(&offered), move |answer| {
+            if let Some(answer) = &answer {
                 this.rpc.peers().beat_answered(node, sent.age());
-                this.clocks.record_response(node, asked_ms, clock);
+                this.clocks.record_response(node, asked_ms, answer.clocks);
             }
             if let Some(offers) = offers {
-                offers.answered(parts.as_ref().map_or(&[], |[_, replies, _]| replies));
+                offers.answered(answer.as_ref().map_or(&[], |answer| &answer.replies));
             }
-            on_lease(parts.map(|[.., lease]| lease));
-        };
-        let request = PeerRequest::Beat { offers: &offered };
-        self.rpc.send(node, &request, Box::new(on_response));
+            on_lease(answer.map(|answer| answer.lease));
+        });
     }
 
-    /// Builds the response to a beat around `lease`, the response to the lease poll.
-    pub(crate) fn answer(&self, offers: &[u8], lease: &[u8]) -> Vec<u8> {
+    /// Builds the answer to a beat around `lease`, the response to the lease poll.
+    pub(crate) fn answer(&self, Beat(offers): Beat<'_>, lease: Vec<u8>) -> BeatAnswer {
         let replies = self.groups.generations().service.extend_leases(offers);
-        encode_response(&self.clocks.encode_clock(), &replies, lease)
+        BeatAnswer {
+            clocks: self.clocks.read(),
+            replies: replies.into(),
+            lease: lease.into(),
+        }
     }
 }
 
-fn encode_response(clock: &[u8], replies: &[u8], lease: &[u8]) -> Vec<u8> {
-    // A reply has one byte, and group ids have 16 bits.
-    let length = |part: &[u8]| (part.len() as u16).to_le_bytes();
-    [&length(clock), clock, &length(replies), replies, lease].concat()
-}
+impl Answer for BeatAnswer {
+    fn encode(self) -> Vec<u8> {
+        // A reply has one byte, and group ids have 16 bits.
+        let length = |part: &[u8]| (part.len() as u16).to_le_bytes();
+        let clocks = self.clocks.encode();
+        [
+            &length(&clocks),
+            &clocks[..],
+            &length(&self.replies),
+            &self.replies,
+            &self.lease,
+        ]
+        .concat()
+    }
 
-fn decode_response(mut rest: Bytes) -> Option<[Bytes; 3]> {
-    let mut part = || {
-        let end = 2 + usize::from(u16::from_le_bytes(*rest.first_chunk()?));
-        (end <= rest.len()).then(|| rest.split_to(end).slice(2..))
-    };
-    Some([part()?, part()?, rest])
+    fn decode(mut rest: Bytes) -> Option<BeatAnswer> {
+        let mut part = || {
+            let end = 2 + usize::from(u16::from_le_bytes(*rest.first_chunk()?));
+            (end <= rest.len()).then(|| rest.split_to(end).slice(2..))
+        };
+        Some(BeatAnswer {
+            clocks: ClockReading::decode(part()?)?,
+            replies: part()?,
+            lease: rest,
+        })
+    }
 }
 
 #[cfg(test)]
@@ -98,12 +140,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn response_has_three_parts_and_a_truncated_one_has_none() {
-        let response = Bytes::from(encode_response(b"clock", b"ok", b"lease"));
-        assert_eq!(
-            decode_response(response.clone()).unwrap(),
-            ["clock", "ok", "lease"]
-        );
-        assert!((0..11).all(|end| decode_response(response.slice(..end)).is_none()));
+    fn answer_has_three_parts_and_a_truncated_one_has_none() {
+        let bytes = Bytes::from([&[48, 0][..], &[0; 48], b"\x02\0oklease"].concat());
+        let answer = BeatAnswer::decode(bytes.clone()).unwrap();
+        assert_eq!([&answer.replies, &answer.lease], ["ok", "lease"]);
+        assert_eq!(answer.encode(), bytes);
+        assert!((0..54).all(|end| BeatAnswer::decode(bytes.slice(..end)).is_none()));
     }
 }

@@ -23,7 +23,7 @@ use crate::Base;
 use crate::base::clock::timeline::{Basis, PeerTime, difference};
 use crate::base::clock::wall_ms;
 use crate::replicas::groups::Groups;
-use crate::replicas::rpc::{PeerRequest, PeerRpc};
+use crate::replicas::rpc::{Answer, PeerRpc, requests};
 
 /// A slower response says little about when the peer read its clock: this process may have been
 /// paused.
@@ -38,19 +38,24 @@ const SKEW_WARNING_MS: u64 = 2_000;
 /// Minimum interval between two warnings about the same peer.
 const WARNING_INTERVAL_MS: u64 = 600_000;
 
-/// The response to a clock request: these fields as `u64`, little-endian.
+requests! {
+    /// Asks for the node's clocks.
+    struct ReadClocks {} -> ClockReading = CLOCK, Urgent;
+}
+
+/// A node's clocks: these fields as `u64`, little-endian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Response {
+pub(crate) struct ClockReading {
     steady_ms: u64,
     boot: Boot,
-    wall_ms: u64,
+    pub wall_ms: u64,
     queue_ms: u64,
     doubt_ms: u64,
     basis: Basis,
 }
 
-impl Response {
-    fn encode(&self) -> Vec<u8> {
+impl Answer for ClockReading {
+    fn encode(self) -> Vec<u8> {
         let words = [
             self.steady_ms,
             self.boot.0,
@@ -62,9 +67,9 @@ impl Response {
         words.map(u64::to_le_bytes).concat()
     }
 
-    fn decode(bytes: &[u8]) -> Option<Response> {
+    fn decode(bytes: Bytes) -> Option<ClockReading> {
         let word = |at: usize| bytes.as_chunks().0.get(at).copied().map(u64::from_le_bytes);
-        Some(Response {
+        Some(ClockReading {
             steady_ms: word(0)?,
             boot: Boot(word(1)?),
             wall_ms: word(2)?,
@@ -78,11 +83,6 @@ impl Response {
             },
         })
     }
-}
-
-/// The wall time in the response to a clock request.
-pub(crate) fn decode_wall_ms(response: &[u8]) -> Option<u64> {
-    Some(Response::decode(response)?.wall_ms)
 }
 
 struct PeerClock {
@@ -105,7 +105,7 @@ impl Clocks {
     fn record(
         &self,
         node: NodeId,
-        response: Response,
+        response: ClockReading,
         (asked_ms, now_ms): (u64, u64),
         wall_ms: u64,
     ) -> Option<i64> {
@@ -207,34 +207,30 @@ impl PeerClocks {
     }
 
     /// Encodes the response to a clock request.
-    pub(crate) fn encode_clock(&self) -> Vec<u8> {
+    pub(crate) fn read(&self) -> ClockReading {
         let ((clock, basis), steady_ms) = (self.base.queue_time.report(), self.base.now_ms());
-        let response = Response {
+        ClockReading {
             steady_ms,
             boot: Boot(self.groups.session_id().boot),
             wall_ms: wall_ms(),
             queue_ms: clock.to_queue(steady_ms),
             doubt_ms: clock.doubt_ms,
             basis,
-        };
-        response.encode()
+        }
     }
 
     /// Asks a peer for its clock and records the offset.
     pub(crate) fn request_clock(self: &Arc<Self>, node: NodeId) {
         let (this, asked_ms) = (Arc::clone(self), self.base.now_ms());
-        let on_response = move |answer: Option<Bytes>| {
-            this.record_response(node, asked_ms, &answer.unwrap_or_default());
-        };
-        self.rpc
-            .send(node, &PeerRequest::Clock, Box::new(on_response));
+        self.rpc.send(node, &ReadClocks {}, move |reading| {
+            if let Some(reading) = reading {
+                this.record_response(node, asked_ms, reading);
+            }
+        });
     }
 
     /// Records the clock of a peer that was asked at `asked_ms`.
-    pub(crate) fn record_response(&self, node: NodeId, asked_ms: u64, answer: &[u8]) {
-        let Some(response) = Response::decode(answer) else {
-            return;
-        };
+    pub(crate) fn record_response(&self, node: NodeId, asked_ms: u64, response: ClockReading) {
         let round_trip = (asked_ms, self.base.now_ms());
         if let Some(ahead_ms) = self.clocks.record(node, response, round_trip, wall_ms()) {
             tracing::warn!(
@@ -268,8 +264,11 @@ mod tests {
         now_ms: u64,
     ) -> Option<i64> {
         let words = [clock_ms, boot, clock_ms, clock_ms, 0, 0];
-        let response = Response::decode(&words.map(u64::to_le_bytes).concat()).unwrap();
-        assert_eq!(Response::decode(&response.encode()), Some(response));
+        let response = ClockReading::decode(words.map(u64::to_le_bytes).concat().into()).unwrap();
+        assert_eq!(
+            ClockReading::decode(response.encode().into()),
+            Some(response)
+        );
         clocks.record(NodeId(2), response, (asked_ms, now_ms), now_ms)
     }
 

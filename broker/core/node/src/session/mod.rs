@@ -88,6 +88,7 @@ pub use login::principal::Principal;
 pub use parts::Sessions;
 pub use publish::Publisher;
 pub use topology::declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
+pub(crate) use topology::history::{PauseHistory, ResumeHistory};
 
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
 ///

@@ -10,7 +10,7 @@ use leveret_topology::OwnerId;
 use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::clients::reply_routes::home_of;
 use crate::replicas::mode::Mode;
-use crate::replicas::rpc::{PeerRequest, QuietClients};
+use crate::replicas::rpc::{DeliverReply, HasReplyConsumer, QuietClients};
 use crate::{Base, InUse, Taken};
 
 /// What this node knows about the connection that owns an exclusive queue.
@@ -156,12 +156,8 @@ impl Peers {
             return Some(Answer::Found(false));
         };
         let reply = Arc::clone(reply);
-        let on_done = move |answer: Option<bytes::Bytes>| {
-            let exists = answer.is_some_and(|bytes| bytes[..] == [1]);
-            reply.answer(Answer::Found(exists));
-        };
-        let request = PeerRequest::HasReplyConsumer { token };
-        cluster.rpc.send(home, &request, Box::new(on_done));
+        let on_done = move |exists| reply.answer(Answer::Found(exists == Some(true)));
+        cluster.rpc.send(home, &HasReplyConsumer(token), on_done);
         None
     }
 
@@ -181,12 +177,10 @@ impl Peers {
             return Some(Answer::Replied(Taken::Gone));
         };
         let reply = Arc::clone(reply);
-        let on_done = move |answer: Option<bytes::Bytes>| {
-            reply.answer(Answer::Replied(Taken::of(answer.as_deref())));
-        };
-        cluster
-            .rpc
-            .deliver_reply(home, token, message, Box::new(on_done));
+        let on_done =
+            move |taken: Option<Taken>| reply.answer(Answer::Replied(taken.unwrap_or(Taken::No)));
+        let request = DeliverReply(token, std::borrow::Cow::Borrowed(message));
+        cluster.rpc.send(home, &request, on_done);
         None
     }
 

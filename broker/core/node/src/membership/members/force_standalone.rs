@@ -28,7 +28,12 @@ use crate::base::data_dir::DataDirError;
 use crate::base::data_dir::forced_file::{self, FILE};
 use crate::membership::members::{Membership, MembershipError};
 use crate::replicas::group_majorities::risk::name_queues;
-use crate::replicas::rpc::{self, PeerRequest};
+use crate::replicas::rpc::{self, requests};
+
+requests! {
+    /// Announces that the sender is being forced standalone, and asks whether the receiver is too.
+    struct ForcedStandalone {} -> bool = FORCED_STANDALONE, IfReachable;
+}
 
 /// Timeout for a metadata command that only this node has to commit.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -166,15 +171,15 @@ impl Membership {
     fn announce_to_peers(&self) -> Option<String> {
         let own = self.groups.id();
         self.forced_standalone.lock().insert(own);
-        let asked = self.rpc.send_to_all(&PeerRequest::ForcedStandalone);
-        let answers = asked.wait(rpc::REQUEST_TIMEOUT);
+        let answers = self.rpc.ask_all(&ForcedStandalone {}, rpc::REQUEST_TIMEOUT);
         let mut forced = self.forced_standalone.lock();
-        for (node, answer) in answers {
+        for (node, is_forced) in answers {
             // A peer that does not respond keeps its earlier state.
-            match answer[..] {
-                [1] => forced.insert(node),
-                _ => forced.remove(&node),
-            };
+            if is_forced {
+                forced.insert(node);
+            } else {
+                forced.remove(&node);
+            }
         }
         let other = forced.iter().copied().find(|node| *node != own);
         if other.is_some() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use leveret_body_store::relocate_segments;
-use leveret_bytes::{GroupId, Location};
+use leveret_bytes::GroupId;
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::log::reclaim::{Reclaim, ReclaimError, Snapshot};
 use leveret_queue::{EntryBuf, Machine, StoreError};
@@ -107,7 +107,7 @@ impl QueueGroup {
                 unsynced = 0;
             }
             unsynced += entry.len();
-            Ok(Location(log.append(entry, false).map_err(failed)?.0))
+            log.append(entry, false).map_err(failed)
         };
         let states = state
             .machine

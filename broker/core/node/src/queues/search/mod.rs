@@ -48,9 +48,9 @@ enum Step {
 
 crate::queries! {
     /// Runs a step on a queue's leader. Without an answer, the caller repeats it.
-    pub(crate) struct SearchStep(u64, Step);
+    pub(crate) struct SearchStep(QueueId, Step);
     fn answer(&self, finder: &Finder) -> Option<Outcome> as Binary {
-        finder.run_here(QueueId(self.0), &self.1)
+        finder.run_here(self.0, &self.1)
     }
 }
 
@@ -136,7 +136,7 @@ impl Finder {
     fn run(&self, queue: &QueueInfo, step: Step) -> Result<Page, Refusal> {
         /// Exceeds a failover, and the reservation of a job whose node has failed.
         const TIMEOUT: Duration = Duration::from_secs(30);
-        let step = SearchStep(queue.id.0, step);
+        let step = SearchStep(queue.id, step);
         match (self.queues).ask_leader(self, queue, &step, TIMEOUT, REQUEST_TIMEOUT) {
             Some(outcome) => outcome.map_err(unavailable),
             None if self.base.topology().queue_by_id(queue.id).is_none() => {

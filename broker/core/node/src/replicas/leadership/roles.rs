@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::{GroupId, Location};
+use leveret_bytes::GroupId;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::Link;
 use leveret_cluster::raft::group::Role;
@@ -257,7 +257,7 @@ impl Roles {
                 formed: known.formed,
                 lives: known.lives,
                 up: known.up,
-                end: Location(self.base.store().journal().end().0),
+                end: self.base.store().journal().end(),
                 now_ms: self.base.now_ms(),
             };
             Some(

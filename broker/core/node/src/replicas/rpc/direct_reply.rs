@@ -7,7 +7,56 @@ use leveret_bytes::NodeId;
 use leveret_cluster::METADATA_GROUP;
 use leveret_queue::{EntryBuf, Message};
 
-use crate::replicas::rpc::{OnResponse, PeerRequest, PeerRpc, kind};
+use crate::clients::reply_routes::Taken;
+use crate::replicas::rpc::{Answer, PeerRpc, Request, Sending, code, kind};
+
+/// Whether the direct reply-to consumer with this token exists.
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct HasReplyConsumer<'a>(pub &'a str);
+
+impl<'a> Request<'a> for HasReplyConsumer<'a> {
+    const CODE: u8 = code::HAS_REPLY_CONSUMER;
+    const SENDING: Sending = Sending::Always;
+    type Answer = bool;
+
+    fn encode(&self) -> Option<(Vec<u8>, Bytes)> {
+        Some((self.0.into(), Bytes::new()))
+    }
+
+    fn decode(body: &'a Bytes) -> Option<Self> {
+        std::str::from_utf8(body).ok().map(HasReplyConsumer)
+    }
+}
+
+/// A direct reply whose publisher needs the outcome, with its consumer's token.
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct DeliverReply<'a>(pub &'a str, pub Cow<'a, Message>);
+
+impl<'a> Request<'a> for DeliverReply<'a> {
+    const CODE: u8 = code::DELIVER_REPLY;
+    const SENDING: Sending = Sending::Always;
+    type Answer = Taken;
+
+    fn encode(&self) -> Option<(Vec<u8>, Bytes)> {
+        encode_reply(self.0, &self.1)
+    }
+
+    fn decode(body: &'a Bytes) -> Option<Self> {
+        let (token, message) = decode_reply(body).ok()?;
+        Some(DeliverReply(token, Cow::Owned(message)))
+    }
+}
+
+impl Answer for Taken {
+    fn encode(self) -> Vec<u8> {
+        vec![self as u8]
+    }
+
+    fn decode(bytes: Bytes) -> Option<Taken> {
+        let all = [Taken::Yes, Taken::Gone, Taken::No];
+        all.into_iter().find(|taken| bytes[..] == [*taken as u8])
+    }
+}
 
 impl PeerRpc {
     /// Sends a direct reply to its consumer's node, without acknowledgement.
@@ -16,18 +65,11 @@ impl PeerRpc {
             self.push(node, kind::REPLY, METADATA_GROUP, head, Some(body));
         }
     }
-
-    /// Sends a direct reply to its consumer's node. The callback learns whether the consumer took
-    /// it.
-    pub fn deliver_reply(&self, node: NodeId, token: &str, message: &Message, on_done: OnResponse) {
-        let message = Cow::Borrowed(message);
-        self.send(node, &PeerRequest::DeliverReply { token, message }, on_done);
-    }
 }
 
 /// Encodes a direct reply for another node: `length u8, token`, and the message. Returns `None` if
 /// the token is too long.
-pub(super) fn encode_reply(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
+fn encode_reply(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
     let mut head = vec![u8::try_from(token.len()).ok()?];
     head.extend_from_slice(token.as_bytes());
     Some((head, Bytes::copy_from_slice(message.op_bytes())))

@@ -28,10 +28,12 @@ use tokio::runtime::Handle;
 use crate::Base;
 use crate::replicas::ids::LinkId;
 
-pub(crate) use direct_reply::decode_reply;
+pub(crate) use connections::{CountInUse, IsOpen};
+pub(crate) use direct_reply::{DeliverReply, HasReplyConsumer, decode_reply};
 pub(crate) use frames::{Figure, Figures, decode_leader, encode_epoch, push_parts};
 pub(crate) use pending::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
-pub(crate) use request::{PeerRequest, QuietClients, WireQuery};
+pub(crate) use query::WireQuery;
+pub(crate) use request::{Answer, QuietClients, Request, Sending, code, requests};
 
 /// Answers a peer's query. It may block.
 pub(crate) type QueryCallback = Arc<dyn Fn(WireQuery) -> Option<Vec<u8>> + Send + Sync>;

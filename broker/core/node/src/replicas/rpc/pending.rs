@@ -11,7 +11,8 @@ use leveret_cluster::wire::sender::Lane;
 use parking_lot::Mutex;
 
 use crate::replicas::ids::RequestId;
-use crate::replicas::rpc::{PeerRequest, PeerRpc, kind};
+use crate::replicas::rpc::request::{Answer, Envelope, Request, Sending};
+use crate::replicas::rpc::{PeerRpc, kind};
 
 /// Callback for a response. It gets `None` if the peer is unreachable or has no response.
 pub(crate) type OnResponse = Box<dyn FnOnce(Option<Bytes>) + Send>;
@@ -107,11 +108,56 @@ impl PendingResponses {
 }
 
 impl PeerRpc {
-    /// Sends a request to a peer. The callback may run on any thread.
-    pub(crate) fn send(&self, node: NodeId, request: &PeerRequest<'_>, on_done: OnResponse) {
-        let Some((code, head, tail)) = request.encode() else {
+    /// Sends a request to a peer. The callback may run on any thread, and gets `None` if the peer
+    /// gives no answer.
+    pub(crate) fn send<'a, R: Request<'a>>(
+        &self,
+        node: NodeId,
+        request: &R,
+        on_done: impl FnOnce(Option<R::Answer>) + Send + 'static,
+    ) {
+        let Some(envelope) = request.envelope() else {
             return on_done(None);
         };
+        let decode: fn(Bytes) -> Option<R::Answer> = Answer::decode;
+        self.post(
+            node,
+            envelope,
+            Box::new(move |bytes| on_done(bytes.and_then(decode))),
+        );
+    }
+
+    /// Sends a request to a peer, and waits for the answer. Blocks: do not call on a thread that
+    /// serves connections.
+    pub(crate) fn ask<'a, R: Request<'a>>(
+        &self,
+        node: NodeId,
+        request: &R,
+        timeout: Duration,
+    ) -> Option<R::Answer> {
+        Answer::decode(self.exchange(node, request.envelope()?, timeout)?)
+    }
+
+    /// Like [`Self::ask`], for all reachable peers.
+    pub(crate) fn ask_all<'a, R: Request<'a>>(
+        &self,
+        request: &R,
+        timeout: Duration,
+    ) -> Vec<(NodeId, R::Answer)> {
+        let responses = request
+            .envelope()
+            .map(|envelope| self.post_to_all(&envelope).wait(timeout));
+        let decode = |(node, bytes)| Some((node, Answer::decode(bytes)?));
+        responses.into_iter().flatten().filter_map(decode).collect()
+    }
+
+    pub(super) fn post(&self, node: NodeId, envelope: Envelope, on_done: OnResponse) {
+        let Envelope {
+            code,
+            sending,
+            head,
+            tail,
+        } = envelope;
         let Some(link) = self.link(node) else {
             return on_done(None);
         };
@@ -121,9 +167,9 @@ impl PeerRpc {
         };
         // A hung process keeps its connections, so check that the peer is reachable. Do so after
         // registering the request: the failure detector then fails it if the peer times out later.
-        let is_reachable = request.is_urgent() || self.state(node) == PeerState::Up;
+        let is_reachable = sending == Sending::Urgent || self.state(node) == PeerState::Up;
         if !is_reachable
-            && !request.is_always_sent()
+            && sending != Sending::Always
             && let Some(on_done) = self.requests.take(node, id)
         {
             return on_done(None);
@@ -131,7 +177,7 @@ impl PeerRpc {
         let mut bytes = id.0.to_le_bytes().to_vec();
         bytes.push(code);
         bytes.extend_from_slice(&head);
-        if !request.is_urgent() {
+        if sending != Sending::Urgent {
             let is_sent = self.push_on(&link, kind::REQUEST, METADATA_GROUP, bytes, Some(tail));
             // A direct reply may still arrive, but its publisher must not wait for it.
             if !(is_reachable && is_sent)
@@ -150,7 +196,7 @@ impl PeerRpc {
     }
 
     /// Sends a request to all reachable peers without waiting.
-    pub(crate) fn send_to_all(&self, request: &PeerRequest<'_>) -> PendingResponses {
+    pub(super) fn post_to_all(&self, envelope: &Envelope) -> PendingResponses {
         let (sender, responses) = crossbeam_channel::unbounded();
         let mut asked = 0;
         for node in self.others() {
@@ -160,17 +206,16 @@ impl PeerRpc {
                 // The caller may have timed out.
                 let _ = sender.send((node, answer));
             };
-            self.send(node, request, Box::new(on_done));
+            self.post(node, envelope.clone(), Box::new(on_done));
         }
         PendingResponses { asked, responses }
     }
 
     /// Sends a request to a peer and waits for the response. Returns `None` on failure or timeout.
-    /// Blocks: do not call on a thread that serves connections.
-    pub(crate) fn ask(
+    pub(super) fn exchange(
         &self,
         node: NodeId,
-        request: &PeerRequest<'_>,
+        envelope: Envelope,
         timeout: Duration,
     ) -> Option<Bytes> {
         let (sender, responses) = crossbeam_channel::bounded(1);
@@ -178,7 +223,7 @@ impl PeerRpc {
             // The caller may have timed out.
             let _ = sender.send(answer);
         };
-        self.send(node, request, Box::new(on_response));
+        self.post(node, envelope, Box::new(on_response));
         leveret_host::sync::receive(&responses, timeout).flatten()
     }
 

@@ -4,6 +4,7 @@
 //! the table in which a peer finds that handler. The asking node calls it directly, and encodes
 //! nothing. Everything here blocks, so runtime threads must not call it.
 
+use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use serde::de::DeserializeOwned;
 
 use super::pending::PendingResponses;
 pub use super::pending::REQUEST_TIMEOUT;
-use super::request::WireQuery;
+use super::request::{Envelope, Sending, code};
 pub use super::version_10::{ListOf, assert_released};
-use super::{PeerRequest, PeerRpc};
+use super::{PeerRpc, version_10};
 
 /// Timeout for a listing, which can show the results of the other nodes.
 pub const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -202,14 +203,14 @@ impl<'a> Nodes<'a> {
         timeout: Duration,
     ) -> Option<Q::Answer> {
         let form = self.form();
-        let bytes = self.0?.ask(peer, &request(query, form)?, timeout)?;
+        let bytes = self.0?.exchange(peer, envelope(query, form)?, timeout)?;
         Q::Codec::decode(bytes, form)
     }
 
     /// Sends a query to one peer, and ignores its answer. It does not block.
     pub fn notify<Q: Query>(self, peer: NodeId, query: &Q) {
-        if let Some((rpc, request)) = self.0.zip(request(query, self.form())) {
-            rpc.send(peer, &request, Box::new(drop));
+        if let Some((rpc, envelope)) = self.0.zip(envelope(query, self.form())) {
+            rpc.post(peer, envelope, Box::new(drop));
         }
     }
 
@@ -217,7 +218,7 @@ impl<'a> Nodes<'a> {
     /// time, or not at all.
     pub fn send_to_peers<Q: Query>(self, query: &Q) -> PendingAnswers<'a, Q::Answer> {
         let form = self.form();
-        let send = |rpc: &'a PeerRpc| Some((rpc, rpc.send_to_all(&request(query, form)?)));
+        let send = |rpc: &'a PeerRpc| Some((rpc, rpc.post_to_all(&envelope(query, form)?)));
         PendingAnswers {
             sent: self.0.and_then(send),
             name: Q::NAME,
@@ -227,12 +228,58 @@ impl<'a> Nodes<'a> {
     }
 }
 
-pub(super) fn request<Q: Query>(query: &Q, form: Form) -> Option<PeerRequest<'static>> {
-    Some(PeerRequest::Query(WireQuery {
+/// An encoded query.
+pub(crate) struct WireQuery {
+    pub name: Cow<'static, str>,
+    pub body: Bytes,
+    pub form: Form,
+}
+
+impl WireQuery {
+    /// Returns `None` for an unknown code or a malformed body.
+    pub(crate) fn decode(code: u8, body: &Bytes) -> Option<WireQuery> {
+        if code != code::QUERY {
+            return version_10::decode(code, body);
+        }
+        let (length, rest) = body.split_first()?;
+        let (name, rest) = rest.split_at_checked(usize::from(*length))?;
+        Some(WireQuery {
+            name: std::str::from_utf8(name).ok()?.to_owned().into(),
+            body: body.slice_ref(rest),
+            form: Form::Named,
+        })
+    }
+}
+
+pub(super) fn envelope<Q: Query>(query: &Q, form: Form) -> Option<Envelope> {
+    enclose(WireQuery {
         name: Q::NAME.into(),
         body: query.encode()?,
         form,
-    }))
+    })
+}
+
+fn enclose(query: WireQuery) -> Option<Envelope> {
+    let (code, head, tail) = match query.form {
+        Form::Version10 => {
+            let (code, body) = version_10::encode(&query)?;
+            (code, body, Bytes::new())
+        }
+        Form::Named => {
+            let length = u8::try_from(query.name.len()).ok()?;
+            (
+                code::QUERY,
+                [&[length], query.name.as_bytes()].concat(),
+                query.body,
+            )
+        }
+    };
+    Some(Envelope {
+        code,
+        sending: Sending::IfReachable,
+        head,
+        tail,
+    })
 }
 
 /// A query in flight to all peers.

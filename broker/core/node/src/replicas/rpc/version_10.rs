@@ -12,9 +12,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::Shape::{Numbers, Open, Same, Tagged, Unit};
-use super::query::{Codec, Form, Json, Query, request};
-use super::request::WireQuery;
-use super::{Figure, Figures, PeerRequest};
+use super::query::{Codec, Form, Json, Query, WireQuery, envelope};
+use super::{Figure, Figures};
 
 const VERB: u8 = 2;
 const VIEWS: u8 = 3;
@@ -222,14 +221,16 @@ where
 pub fn assert_released<Q: Query>(code: u8, released: impl AsRef<[u8]>) {
     let mut sent = (code, Bytes::copy_from_slice(released.as_ref()));
     for form in [Form::Named, Form::Version10] {
-        let Some(PeerRequest::Query(received)) = PeerRequest::decode(sent.0, &sent.1) else {
+        let Some(received) = WireQuery::decode(sent.0, &sent.1) else {
             panic!("{} is no query: {sent:?}", Q::NAME);
         };
         assert_eq!(received.name, Q::NAME);
         let query = Q::decode(received.body).expect(Q::NAME);
-        let request = request(&query, form).and_then(|request| request.encode());
-        let (code, head, tail) = request.expect(Q::NAME);
-        sent = (code, [&head[..], &tail].concat().into());
+        let encoded = envelope(&query, form).expect(Q::NAME);
+        sent = (
+            encoded.code,
+            [&encoded.head[..], &encoded.tail].concat().into(),
+        );
     }
     assert_eq!(sent, (code, Bytes::copy_from_slice(released.as_ref())));
 }

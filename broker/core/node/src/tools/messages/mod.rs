@@ -54,9 +54,9 @@ crate::queries! {
     }
 
     /// The number of the node's unacknowledged deliveries from a queue, and this many of the oldest.
-    pub(crate) struct Unacked(u64, usize);
+    pub(crate) struct Unacked(QueueId, usize);
     fn answer(&self, tools: &Messages) -> Option<Value> {
-        let queue = tools.base.topology().queue_by_id(QueueId(self.0)).cloned()?;
+        let queue = tools.base.topology().queue_by_id(self.0).cloned()?;
         Some(tools.unacked_here(&queue, self.1))
     }
 

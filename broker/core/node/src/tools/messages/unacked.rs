@@ -47,7 +47,7 @@ impl Messages {
 
     pub(super) fn list_unacked(&self, queue: &QueueInfo, query: &Query) -> Result {
         let limit = query.limit_or(100).min(ITEMS_MAX) as usize;
-        let answers = Vec::from_iter(self.ask_all(&Unacked(queue.id.0, limit)).values());
+        let answers = Vec::from_iter(self.ask_all(&Unacked(queue.id, limit)).values());
         let total: u64 = answers.iter().filter_map(|it| it["total"].as_u64()).sum();
         let mut deliveries: Vec<&Value> = answers
             .iter()

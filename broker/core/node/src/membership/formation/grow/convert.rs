@@ -188,7 +188,7 @@ fn append(
     }
     *unsynced += bytes;
     let at = journal.append(RecordKind::Relocated, 0, group, 0, 0, entry, false);
-    Ok(Location(at.map_err(failed)?.0))
+    at.map_err(failed)
 }
 
 /// Checks that the disk can take `copied` bytes of transient messages and the checkpoints.

@@ -7,6 +7,8 @@
 mod pause;
 mod task;
 
+pub(crate) use pause::{PauseHistory, ResumeHistory};
+
 use std::sync::Arc;
 use std::time::Duration;
 

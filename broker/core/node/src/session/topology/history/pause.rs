@@ -12,12 +12,20 @@ use leveret_topology::OwnerId;
 
 use super::History;
 use crate::queues::history_gates::CLOSED_MAX;
-use crate::replicas::rpc::PeerRequest;
+use crate::replicas::rpc::requests;
 
 /// The time in which a node must have paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The part of a pause that is left for the commit of the binding.
 const COMMIT_MARGIN: Duration = Duration::from_secs(2);
+
+requests! {
+    /// Holds back the node's publishes to a history queue, for the connection `bind`. The answer
+    /// follows the commit of those in flight.
+    struct PauseHistory { queue: QueueId, bind: u128 } -> () = PAUSE_HISTORY, IfReachable;
+    /// Ends that pause.
+    struct ResumeHistory { queue: QueueId, bind: u128 } -> () = RESUME_HISTORY, IfReachable;
+}
 
 /// A pause on all nodes, which ends when this is dropped.
 pub(super) struct Pause<'a> {
@@ -40,10 +48,13 @@ impl Drop for Pause<'_> {
     fn drop(&mut self) {
         self.part.resume(self.history, self.bind);
         if let Some(cluster) = self.part.mode.member() {
-            cluster.rpc.send_to_all(&PeerRequest::ResumeHistory {
+            let request = ResumeHistory {
                 queue: self.history,
-                bind: self.bind,
-            });
+                bind: self.bind.0,
+            };
+            for node in cluster.rpc.others() {
+                cluster.rpc.send(node, &request, drop);
+            }
         }
     }
 }
@@ -57,9 +68,9 @@ impl History {
         nodes.push(bind.node());
         // All binds close the gates in one order, so that none waits for another in a cycle.
         nodes.sort_unstable();
-        let request = PeerRequest::PauseHistory {
+        let request = PauseHistory {
             queue: history,
-            bind,
+            bind: bind.0,
         };
         let mut is_complete = true;
         for node in nodes {
