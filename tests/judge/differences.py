@@ -24,8 +24,7 @@ AREAS = {
     "prometheus": "Prometheus",
     "clients": "Client libraries and applications",
 }
-REASONS = {"standard": "follows the standard", "keeps": "keeps a message", "feature": "has a feature"}
-
+REASONS = ("standard", "keeps", "feature")
 
 class Difference(NamedTuple):
     case: str
@@ -33,7 +32,9 @@ class Difference(NamedTuple):
     leveret: str
     reason: str
     why: str
+    rare: bool = False
 
+REQUIRED = [field for field in Difference._fields if field not in Difference._field_defaults]
 
 def parse(text: str) -> dict[str, Difference]:
     """The differences by their ids, which have the form `area.name`."""
@@ -43,48 +44,42 @@ def parse(text: str) -> dict[str, Difference]:
             key = f"{area}.{name}"
             if area not in AREAS:
                 raise ValueError(f"{key}: the area is not one of {', '.join(AREAS)}")
-            if set(fields) != set(Difference._fields) or not all(fields.values()):
-                raise ValueError(f"{key}: an entry has exactly the fields {', '.join(Difference._fields)}")
+            if set(fields) - {"rare"} != set(REQUIRED) or not all(fields.values()):
+                raise ValueError(f"{key}: an entry has the fields {', '.join(REQUIRED)}, and may have rare = true")
             if fields["reason"] not in REASONS:
                 raise ValueError(f"{key}: the reason is not one of {', '.join(REASONS)}")
             found[key] = Difference(**fields)
     return found
 
-
 LISTED = parse(LIST.read_text())
 # The differences that the running test has observed.
 observed: set[str] = set()
-
 
 def listed(key: str) -> bool:
     """Marks the place where a scenario avoids or ignores a difference. Fails unless the list has it."""
     assert key in LISTED, f"{key} is not in {LIST.name}: fix the difference, or list it with its reason"
     return True
 
-
 def observe(key: str) -> None:
     listed(key)
     observed.add(key)
 
-
 def tables() -> str:
     lines = []
     for area, title in AREAS.items():
-        rows = [it for key, it in LISTED.items() if key.startswith(f"{area}.")]
+        rows = [it for key, it in LISTED.items() if key.startswith(f"{area}.") and not it.rare]
         if rows:
-            lines += ["", f"### {title}", "", "| case | RabbitMQ 4.2 | Leveret | reason |", "|---|---|---|---|"]
+            lines += ["", f"### {title}", "", "| case | RabbitMQ 4.2 | Leveret |", "|---|---|---|"]
         for it in rows:
-            cells = (it.case, it.rabbitmq, it.leveret, f"{REASONS[it.reason]}: {it.why}")
+            cells = (it.case, it.rabbitmq, it.leveret)
             lines.append("| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |")
     return "\n".join([*lines, "", ""])
-
 
 def page() -> str:
     """The page with today's tables."""
     text, count = GENERATED.subn(lambda _: tables(), PAGE.read_text())
     assert count == 1, f"{PAGE.name} has lost the comments around its generated tables"
     return text
-
 
 if __name__ == "__main__":
     PAGE.write_text(page())
