@@ -32,7 +32,7 @@ class Difference(NamedTuple):
     leveret: str
     reason: str
     why: str
-    rare: bool = False
+    omitted: bool = False
 
 REQUIRED = [field for field in Difference._fields if field not in Difference._field_defaults]
 
@@ -44,8 +44,8 @@ def parse(text: str) -> dict[str, Difference]:
             key = f"{area}.{name}"
             if area not in AREAS:
                 raise ValueError(f"{key}: the area is not one of {', '.join(AREAS)}")
-            if set(fields) - {"rare"} != set(REQUIRED) or not all(fields.values()):
-                raise ValueError(f"{key}: an entry has the fields {', '.join(REQUIRED)}, and may have rare = true")
+            if set(fields) - {"omitted"} != set(REQUIRED) or not all(fields.values()):
+                raise ValueError(f"{key}: an entry has the fields {', '.join(REQUIRED)}, and may have omitted = true")
             if fields["reason"] not in REASONS:
                 raise ValueError(f"{key}: the reason is not one of {', '.join(REASONS)}")
             found[key] = Difference(**fields)
@@ -67,7 +67,7 @@ def observe(key: str) -> None:
 def tables() -> str:
     lines = []
     for area, title in AREAS.items():
-        rows = [it for key, it in LISTED.items() if key.startswith(f"{area}.") and not it.rare]
+        rows = [it for key, it in LISTED.items() if key.startswith(f"{area}.") and not it.omitted]
         if rows:
             lines += ["", f"### {title}", "", "| case | RabbitMQ 4.2 | Leveret |", "|---|---|---|"]
         for it in rows:
