@@ -13,28 +13,34 @@ from bench.figures.sections import SECTIONS, THREADS, Figure, Section
 
 PAGES = {
     "README.md": ["headline"],
-    "docs/reference/benchmarks.md": [name for name in SECTIONS if name != "threads"],
+    "docs/reference/benchmarks.md": ["overview", *(name for name in SECTIONS if name != "threads")],
     "docs/operate/sizing.md": ["threads"],
 }
 PLACE = re.compile(r"<!-- figures: (\S+) -->\n(?:(?!<!-- figures).*\n)*?<!-- end -->")
 HEADLINE_ROUNDS = 3
-
+# The rows at the top of the benchmarks: a label, and the section, load and figure that it shows.
+OVERVIEW = [
+    ("one node, durable messages of 1 KiB, msg/s", "one-node", "durable, 1 KiB, window 1,000", "msg/s"),
+    ("three nodes, the same", "three-nodes", "durable, 1 KiB, window 1,000", "msg/s"),
+    ("three nodes, durable calls of 32 callers, calls/s", "three-nodes", "durable calls, 32 callers", "calls/s"),
+    ("pause when another node hangs, s", "failover", "hang (SIGSTOP)", "s"),
+    ("one idle node, MiB", "one-node", "idle", "resident MiB"),
+    ("three idle nodes, % of a core", "three-nodes", "idle", "CPU, % of a core"),
+    ("one node, replay of a stream, msg/s", "streams", "500,000 messages of 1 KiB", "replay, msg/s"),
+]
 
 def number(value: float) -> str:
     """Three significant digits, without an exponent."""
     return f"{float(f'{value:.3g}'):,.6f}".rstrip("0").rstrip(".")
 
-
 def rounds(outcome: Outcome | None, figure: Figure) -> list[float]:
     return outcome.get(figure.title, []) if isinstance(outcome, dict) else []
-
 
 def cell(outcome: Outcome | None, figure: Figure, with_range: bool = True) -> str:
     if not (values := rounds(outcome, figure)):
         return "**failed**" if isinstance(outcome, str) else "not measured"
     spread = f" ({number(min(values))}–{number(max(values))})" if with_range and len(values) > 1 else ""
     return number(median(values)) + spread
-
 
 def advantage(ours: Outcome | None, theirs: Outcome | None, figure: Figure) -> float | None:
     """The factor by which Leveret is better, to two digits, if both brokers have a figure."""
@@ -43,16 +49,13 @@ def advantage(ours: Outcome | None, theirs: Outcome | None, figure: Figure) -> f
         return None
     return float(f"{leveret / peer if figure.more_is_better else peer / leveret:.2g}")
 
-
 def marked(text: str, factor: float | None) -> str:
     """The text, in bold if the factor says that the peer is better."""
     return f"**{text}**" if factor and factor < 1 else text
 
-
 def table(labels: Sequence[str], columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     head, *body = (f"| {' | '.join(row)} |" for row in ([*labels, *columns], *rows))
     return "\n".join([head, "|---" * len(labels) + "|--:" * len(columns) + "|", *body])
-
 
 def failures(outcomes: Outcomes) -> list[str]:
     return [
@@ -61,7 +64,6 @@ def failures(outcomes: Outcomes) -> list[str]:
         for broker, outcome in brokers.items()
         if isinstance(outcome, str)
     ]
-
 
 def comparison(section: Section, outcomes: Outcomes) -> str:
     variants = [variant.title for variant in section.variants]
@@ -82,7 +84,6 @@ def comparison(section: Section, outcomes: Outcomes) -> str:
             rows.append(row)
     return table(["load", "figure"], [*variants, *(column for peer in peers for column in (peer, "advantage"))], rows)
 
-
 def latency(outcomes: Outcomes) -> str:
     """The charts, and the saturation of each load."""
 
@@ -95,19 +96,16 @@ def latency(outcomes: Outcomes) -> str:
     charts = [f"![{load}: p50, p99 and p99.9 by offered rate](../{chart_path(load).relative_to('docs')})" for load in outcomes]
     return "\n\n".join([*charts, table([SATURATION], brokers, rows)])
 
-
 def version(setup: dict[str, str]) -> str:
     """The release and the commit of a section's binary."""
     release = re.match(r"\S+ ([^\s,]+)(?: \((commit \w+))?", setup["broker"])
     return " at ".join(filter(None, release.groups())) if release else setup["broker"]
-
 
 def caption(setup: dict[str, str]) -> str:
     """The versions, the workers and the machine of a section."""
     workers = f"{setup['workers']} worker{'s' * (setup['workers'] != '1')} on each node"
     peers = f", beside {setup['peers']}" if setup["peers"] else ""
     return f"Leveret {version(setup)} with {workers}{peers}. Machine: {setup['machine']}."
-
 
 def ceilings(outcomes: Outcomes) -> str:
     rows = []
@@ -119,37 +117,48 @@ def ceilings(outcomes: Outcomes) -> str:
             rows.append([load.title, *[cell(outcome, load.figures[0])] * len(threads.COLUMNS)])
     return table(["load"], threads.COLUMNS, rows)
 
-
-def headline(results: Results) -> str:
-    """The README's rows. A figure of fewer than three rounds is left out."""
-    rows = []
+def summary(rows: Iterable[tuple[str, str, str, Figure]], results: Results) -> str:
+    """The medians of rows that each have a label, a section, a load and a figure. A figure of fewer than three rounds is left out."""
+    cells = []
     setups = []
-    for name, section in SECTIONS.items():
-        for load in section.loads:
-            figure = load.figures[0]
-            outcomes = results.sections.get(name, {}).get(load.title, {})
-            counts = [len(rounds(outcome, figure)) for outcome in outcomes.values() if isinstance(outcome, dict)]
-            if not load.headline or not outcomes or any(count < HEADLINE_ROUNDS for count in counts):
-                continue
-            ours, theirs = (cell(outcomes.get(broker), figure, with_range=False) for broker in (LEVERET, RABBITMQ))
-            factor = advantage(outcomes.get(LEVERET), outcomes.get(RABBITMQ), figure)
-            rows.append([load.headline, ours, marked(theirs, factor)])
-            setups.append(results.setups[name])
+    for label, name, load, figure in rows:
+        outcomes = results.sections.get(name, {}).get(load, {})
+        counts = [len(rounds(outcome, figure)) for outcome in outcomes.values() if isinstance(outcome, dict)]
+        if not outcomes or any(count < HEADLINE_ROUNDS for count in counts):
+            continue
+        ours, theirs = (cell(outcomes.get(broker), figure, with_range=False) for broker in (LEVERET, RABBITMQ))
+        factor = advantage(outcomes.get(LEVERET), outcomes.get(RABBITMQ), figure)
+        cells.append([label, ours, marked(theirs, factor)])
+        setups.append(results.setups[name])
     releases = " and ".join(sorted({version(setup).split()[0] for setup in setups}))
     machines = " or ".join(sorted({setup["machine"] for setup in setups}))
-    return f"{table(['median of three rounds'], [LEVERET, RABBITMQ], rows)}\n\nLeveret {releases} on {machines}."
+    return f"{table(['median of three rounds'], [LEVERET, RABBITMQ], cells)}\n\nLeveret {releases} on {machines}."
+
+
+def headline(results: Results) -> str:
+    """The README's table."""
+    loads = ((name, load) for name, section in SECTIONS.items() for load in section.loads)
+    return summary(((load.headline, name, load.title, load.figures[0]) for name, load in loads if load.headline), results)
+
+
+def overview(results: Results) -> str:
+    """The table at the top of the benchmarks."""
+    figures = {(name, load.title, figure.title): figure for name, section in SECTIONS.items() for load in section.loads for figure in load.figures}
+    rows = ((label, name, load, figures[name, load, title]) for label, name, load, title in OVERVIEW if (name, load, title) in figures)
+    return summary(rows, results)
 
 
 def block(name: str, results: Results) -> str:
     if name == "headline":
         return headline(results)
+    if name == "overview":
+        return overview(results)
     if name not in results.sections:
         return f"This table is not measured. `bench/measure figures {name}` writes it."
     outcomes = results.sections[name]
     special = {"threads": ceilings, "latency": latency}.get(name)
     text = special(outcomes) if special else comparison(SECTIONS[name], outcomes)
     return "\n\n".join([text, caption(results.setups[name]), *failures(outcomes)])
-
 
 def render(root: Path, results: Results) -> dict[str, str]:
     """The new text of each page."""
@@ -160,7 +169,6 @@ def render(root: Path, results: Results) -> dict[str, str]:
             raise Refused(f"{page} needs one pair of <!-- figures: NAME --> and <!-- end --> for each of: {', '.join(names)}")
         pages[page] = PLACE.sub(lambda place: f"<!-- figures: {place[1]} -->\n\n{block(place[1], results)}\n\n<!-- end -->", text)
     return pages
-
 
 def write(root: Path, results: Results) -> None:
     for page, text in render(root, results).items():

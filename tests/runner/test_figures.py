@@ -177,5 +177,10 @@ def test_each_load_and_figure_has_its_own_title():
             assert len({item.title for item in items}) == len(items)
 
 
+def test_the_overview_has_all_its_rows():
+    text = tables.overview(Results.load(ROOT))
+    assert [label for label, *_ in tables.OVERVIEW if f"| {label} |" not in text] == []
+
+
 def test_the_pages_have_the_stored_figures():
     assert tables.render(ROOT, Results.load(ROOT)) == pages(ROOT), "run bench/measure figures --write-only"
