@@ -1,4 +1,4 @@
-"""Where RabbitMQ 4.2 itself departs from the suite's expectations. docs/reference/compatibility.md lists the same differences."""
+"""Where RabbitMQ 4.2 itself departs from the suite's expectations. docs/reference/compatibility.md lists the main ones."""
 
 import re
 from typing import TypeVar
@@ -37,15 +37,12 @@ FAILING = {
 # The same for every broker that reports version 4.
 FAILING_BY_VERSION = {"test_replies_use_no_delivery_tag_up": "numbers direct replies"}
 
-
 def either(usual: T, of_rabbitmq_4: T) -> T:
     return of_rabbitmq_4 if is_running else usual
-
 
 def by_version(usual: T, of_version_4: T) -> T:
     """As `either`, where Leveret with the setting does as RabbitMQ 4."""
     return of_version_4 if is_reported else usual
-
 
 def reworded(text: str) -> str:
     """A reply text in the wording that the tests expect."""
