@@ -6,7 +6,7 @@
 use crate::error::{Error, Result};
 use crate::flags::Flags;
 use crate::stop::Second;
-use crate::{amqp10, compare, fleet, mqtt, relay, scenario, soak, stream};
+use crate::{amqp10, compare, fleet, floor, mqtt, relay, scenario, soak, stream};
 
 const USAGE: &str = include_str!("usage.txt");
 
@@ -58,6 +58,8 @@ const COMMANDS: &[Command] = &[
         run: compare::latency, second_signal: HURRIES, shared: "brokers" },
     Command { name: "limit", about: "what the kernel's loopback or the disk gives, without a broker",
         run: compare::limit, second_signal: None, shared: "--json" },
+    Command { name: "floor", about: "the least that a replicated broker must do for a call, as a target for rpc",
+        run: floor::floor, second_signal: None, shared: "" },
     Command { name: "relay", about: "a stand-in for a broker that keeps nothing, to measure the generator itself",
         run: relay::relay, second_signal: None, shared: "" },
 ];

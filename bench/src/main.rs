@@ -28,6 +28,7 @@ mod compare;
 mod error;
 mod flags;
 mod fleet;
+mod floor;
 mod integrity;
 mod load;
 mod mqtt;

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use super::setup::{self, FRAME_MAX_BYTES};
 use super::{Fault, Outlet, Relay, STALL, Writer};
 use crate::error::{Context, Error, Result};
 use crate::wire::{
-    Cursor, Frame, FrameKind, MethodWriter, PROTOCOL_HEADER, Table, WireError, id, method_id,
+    Cursor, Frame, FrameKind, MethodWriter, PROTOCOL_HEADER, id, method_id,
     next_frame, put_ack,
 };
 
-const FRAME_MAX_BYTES: usize = 131_072;
 const INBOX_BYTES: usize = FRAME_MAX_BYTES + (128 << 10);
 
 struct Connection<'a> {
@@ -71,13 +71,7 @@ pub fn serve(relay: &Relay, mut stream: TcpStream) -> Result<()> {
 
 impl Connection<'_> {
     fn run(&mut self, stream: &mut TcpStream) -> Result<()> {
-        MethodWriter::frame(&mut self.out, 0, id::CONNECTION_START, |m| {
-            m.u8(0)
-                .u8(9)
-                .table(&Table::new())
-                .long(b"PLAIN")
-                .long(b"en_US")
-        });
+        setup::put_start(&mut self.out);
         self.send_answers()?;
         let mut inbox = vec![0; INBOX_BYTES];
         let (mut start, mut end) = (0, 0);
@@ -110,17 +104,7 @@ impl Connection<'_> {
     }
 
     fn content(&mut self, frame: Frame<'_>, wire: &[u8]) -> Result<()> {
-        if frame.kind == FrameKind::Header {
-            let mut header = Cursor::new(frame.payload);
-            header.u32()?;
-            self.remaining = header.u64()?;
-        } else {
-            let len = frame.payload.len() as u64;
-            self.remaining = self
-                .remaining
-                .checked_sub(len)
-                .ok_or(WireError::ContentOutOfPlace)?;
-        }
+        self.remaining = setup::missing_after(frame, self.remaining)?;
         self.content.extend_from_slice(wire);
         if self.remaining == 0 {
             self.published += 1;
@@ -232,58 +216,19 @@ impl Connection<'_> {
 
     fn method(&mut self, frame: Frame<'_>) -> Result<()> {
         let (method, mut arguments) = method_id(frame.payload)?;
-        let channel = frame.channel;
-        let plain = match method {
+        setup::answer(&mut self.out, frame.channel, method, arguments)?;
+        match method {
             id::BASIC_PUBLISH => {
                 arguments.u16()?;
                 arguments.short()?;
                 let key = arguments.short()?;
                 self.routing_key.clear();
                 self.routing_key.extend_from_slice(key);
-                return Ok(());
             }
-            id::CONNECTION_START_OK => {
-                let frame_max = FRAME_MAX_BYTES as u32;
-                MethodWriter::frame(&mut self.out, 0, id::CONNECTION_TUNE, |m| {
-                    m.u16(2047).u32(frame_max).u16(60)
-                });
-                return Ok(());
-            }
-            id::CONNECTION_OPEN => {
-                MethodWriter::frame(&mut self.out, 0, id::CONNECTION_OPEN_OK, |m| m.short(""));
-                return Ok(());
-            }
-            id::CHANNEL_OPEN => {
-                MethodWriter::frame(&mut self.out, channel, id::CHANNEL_OPEN_OK, |m| m.u32(0));
-                return Ok(());
-            }
-            id::QUEUE_DECLARE => {
-                arguments.u16()?;
-                let name = String::from_utf8_lossy(arguments.short()?).into_owned();
-                MethodWriter::frame(&mut self.out, channel, id::QUEUE_DECLARE_OK, |m| {
-                    m.short(&name).u32(0).u32(0)
-                });
-                return Ok(());
-            }
-            id::QUEUE_DELETE => {
-                MethodWriter::frame(&mut self.out, channel, id::QUEUE_DELETE_OK, |m| m.u32(0));
-                return Ok(());
-            }
-            id::BASIC_CONSUME => return self.consume(channel, arguments),
-            id::CONFIRM_SELECT => {
-                self.confirms = true;
-                id::CONFIRM_SELECT_OK
-            }
-            id::BASIC_QOS => id::BASIC_QOS_OK,
-            id::EXCHANGE_DECLARE => id::EXCHANGE_DECLARE_OK,
-            id::EXCHANGE_DELETE => id::EXCHANGE_DELETE_OK,
-            id::QUEUE_BIND => id::QUEUE_BIND_OK,
-            id::QUEUE_UNBIND => id::QUEUE_UNBIND_OK,
-            id::CHANNEL_CLOSE => id::CHANNEL_CLOSE_OK,
-            id::CONNECTION_CLOSE => id::CONNECTION_CLOSE_OK,
-            _ => return Ok(()),
-        };
-        MethodWriter::frame(&mut self.out, channel, plain, |m| m);
+            id::BASIC_CONSUME => self.consume(frame.channel, arguments)?,
+            id::CONFIRM_SELECT => self.confirms = true,
+            _ => {}
+        }
         Ok(())
     }
 
@@ -291,9 +236,6 @@ impl Connection<'_> {
         arguments.u16()?;
         let queue = arguments.short()?.to_vec();
         let tag = String::from_utf8_lossy(arguments.short()?).into_owned();
-        MethodWriter::frame(&mut self.out, channel, id::BASIC_CONSUME_OK, |m| {
-            m.short(&tag)
-        });
         let outlet = Outlet {
             writer: self.writer.clone(),
             tag,

@@ -8,6 +8,7 @@
 //! a queue without a consumer is dropped. Nothing here is meant for messages of value.
 
 mod connection;
+pub mod setup;
 
 use std::collections::HashMap;
 use std::io::Write;

@@ -86,3 +86,21 @@ fn bulk_load_runs_beside_the_calls() {
     assert_eq!(outcome.failure, None);
     assert!(outcome.integrity.unwrap().is_clean() && outcome.bulk_per_s > Some(0.0));
 }
+
+#[test]
+fn floor_answers_every_call_on_one_node_and_on_three() {
+    let folder = tempfile::tempdir().unwrap();
+    for nodes in [1, 3] {
+        let (addresses, failures) = crate::floor::start(nodes, folder.path()).unwrap();
+        let uris = Vec::from_iter(addresses.iter().map(|address| format!("amqp://{address}")));
+        for load in ["", "--callers 8 --servers 3 --durable --size 200k"] {
+            let line = format!("--uri {} --time 0.2 --warmup 0 {load}", uris.join(","));
+            let plan = RpcPlan::take(&mut Flags::new(Flags::from_line(&line))).unwrap();
+            let outcome = run(&plan, &Broker::default(), false).unwrap();
+            let verdict = outcome.integrity.unwrap();
+            assert!(verdict.is_clean() && verdict.expected > 0, "{line}: {verdict:?}");
+            assert_eq!(outcome.totals.confirmed, outcome.totals.sent);
+        }
+        assert!(failures.try_recv().is_err());
+    }
+}
