@@ -74,6 +74,8 @@ def comparison(section: Section, outcomes: Outcomes) -> str:
     for load in section.loads:
         of_load = outcomes.get(load.title, {})
         for index, figure in enumerate(load.figures):
+            if figure.is_of_machine and not any(isinstance(outcome, dict) and figure.title in outcome for outcome in of_load.values()):
+                continue
             row = ["" if index else load.title, figure.title, *(cell(of_load.get(variant), figure) for variant in variants)]
             for peer in peers:
                 if figure.is_of_machine:

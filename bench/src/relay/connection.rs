@@ -10,8 +10,7 @@ use super::setup::{self, FRAME_MAX_BYTES};
 use super::{Fault, Outlet, Relay, STALL, Writer};
 use crate::error::{Context, Error, Result};
 use crate::wire::{
-    Cursor, Frame, FrameKind, MethodWriter, PROTOCOL_HEADER, id, method_id,
-    next_frame, put_ack,
+    Cursor, Frame, FrameKind, MethodWriter, PROTOCOL_HEADER, id, method_id, next_frame, put_ack,
 };
 
 const INBOX_BYTES: usize = FRAME_MAX_BYTES + (128 << 10);

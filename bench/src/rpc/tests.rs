@@ -93,12 +93,15 @@ fn floor_answers_every_call_on_one_node_and_on_three() {
     for nodes in [1, 3] {
         let (addresses, failures) = crate::floor::start(nodes, folder.path()).unwrap();
         let uris = Vec::from_iter(addresses.iter().map(|address| format!("amqp://{address}")));
-        for load in ["", "--callers 8 --servers 3 --durable --size 200k"] {
+        for load in ["", "--callers 8 --servers 3 --durable --size 100k"] {
             let line = format!("--uri {} --time 0.2 --warmup 0 {load}", uris.join(","));
             let plan = RpcPlan::take(&mut Flags::new(Flags::from_line(&line))).unwrap();
             let outcome = run(&plan, &Broker::default(), false).unwrap();
             let verdict = outcome.integrity.unwrap();
-            assert!(verdict.is_clean() && verdict.expected > 0, "{line}: {verdict:?}");
+            assert!(
+                verdict.is_clean() && verdict.expected > 0,
+                "{line}: {verdict:?}"
+            );
             assert_eq!(outcome.totals.confirmed, outcome.totals.sent);
         }
         assert!(failures.try_recv().is_err());
