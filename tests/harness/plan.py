@@ -65,7 +65,7 @@ GATE_PROGRAMS = {
     "crash": ["strace"],
     "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "amqp-client", "stream-js", "openssl", "chromium", "slapd", "haproxy"],
     "judge": ["rabbitmq-4"],
-    "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs", "amqplib"],
+    "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs", "amqplib", "strace"],
     "http": ["openssl", "chromium", "curl", "slapd"],
     "partition": ["ip", "nft"],
     "growth": ["valgrind", "pkg-config"],

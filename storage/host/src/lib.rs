@@ -31,9 +31,9 @@ use std::time::{Instant, SystemTime};
 
 pub use invariant::broken_invariant;
 pub use os::{
-    Activity, ThreadSample, abstract_socket_address, become_user, control_groups, descriptor_limit,
-    is_root, limit_unsent_bytes, login_uid, open_descriptors, process_exists, running_program,
-    set_user_timeout, short_path_of, threads,
+    Activity, ThreadSample, abstract_socket_address, acknowledge_now, become_user, control_groups,
+    descriptor_limit, is_root, limit_unsent_bytes, login_uid, open_descriptors, process_exists,
+    running_program, set_user_timeout, short_path_of, threads,
 };
 pub use serial::{SerialPart, SerialTimer, measure_serial_parts, serial_times};
 pub use task::{block_on, set_blocking_hook, spawn, spawn_blocking, spawn_blocking_on, spawn_on};

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use leveret_host::net::TcpStream;
-use leveret_host::set_user_timeout;
+use leveret_host::{acknowledge_now, set_user_timeout};
 use leveret_net::Stream;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -52,6 +52,11 @@ impl<S> Probe<S> {
             socket: S::socket,
             had_keepalive: None,
         }
+    }
+
+    /// Has TCP acknowledge the input now. A failure only leaves that to the kernel's timer.
+    pub fn acknowledge(&self, stream: &S) {
+        let _ = (self.socket)(stream).configure(acknowledge_now);
     }
 
     /// Keeps the probes on while the client `is_blocked`, and fails if it is then disconnected.

@@ -5,6 +5,7 @@
 //! output can be written and the outbox is empty.
 
 mod hang_up;
+mod prompt_acks;
 mod timeouts;
 
 use std::cell::Cell;
@@ -26,6 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::probe::Probe;
+use prompt_acks::PromptAcks;
 
 /// The reason for closing a socket whose client has not logged in in time.
 pub(super) const HANDSHAKE_TIMEOUT: &str = "the client has not logged in within handshake_timeout";
@@ -79,6 +81,7 @@ struct Task<S, C: ProtocolConnection + ?Sized> {
     node: Arc<Node>,
     stream: S,
     probe: Option<Probe<S>>,
+    prompt_acks: PromptAcks,
     connection: Box<C>,
     /// An incomplete frame, or input that was read while the connection was waiting.
     partial: Vec<u8>,
@@ -150,6 +153,7 @@ where
         connection,
         stream,
         probe,
+        prompt_acks: PromptAcks::default(),
         has_unprocessed: !start.input.is_empty(),
         received: (start.input.len() as u64, u64::from(!start.input.is_empty())),
         partial: start.input,
@@ -243,6 +247,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             if !progress {
                 self.connection.client().outbox().register(cx.waker());
                 if !self.connection.client().outbox().is_pending() {
+                    if self.prompt_acks.take_due()
+                        && let Some(probe) = &self.probe
+                    {
+                        probe.acknowledge(&self.stream);
+                    }
                     self.set_traffic();
                     self.connection.account(self.partial.capacity());
                     return Poll::Pending;
@@ -432,6 +441,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             let used = self.connection.input(bytes);
             if read > 0 {
                 self.last_read_ms = self.connection.client().polled_ms();
+                self.prompt_acks.note_input(self.last_read_ms);
             }
             let rest = bytes.get(used..).unwrap_or_default();
             self.partial.extend_from_slice(rest);
@@ -556,6 +566,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                     self.connection.advance_output(n);
                     self.sent = (self.sent.0 + n as u64, self.sent.1 + 1);
                     self.last_write_ms = self.connection.client().polled_ms();
+                    self.prompt_acks.note_output();
                     progress = true;
                 }
                 Poll::Ready(_) => {

@@ -18,8 +18,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Resource, geteuid, getrlimit, test_kill_process};
 
 pub use system::{
-    abstract_socket_address, become_user, control_groups, limit_unsent_bytes, login_uid,
-    open_descriptors, running_program, set_user_timeout, short_path_of, threads,
+    abstract_socket_address, acknowledge_now, become_user, control_groups, limit_unsent_bytes,
+    login_uid, open_descriptors, running_program, set_user_timeout, short_path_of, threads,
 };
 pub(crate) use system::{boot_id, host_name, memory_bytes, process_memory};
 

@@ -119,6 +119,11 @@ pub fn set_user_timeout(_socket: &Socket, _timeout: Option<Duration>) -> io::Res
     Ok(())
 }
 
+/// Does nothing, because no portable option ends the delay of an acknowledgement.
+pub fn acknowledge_now(_socket: &Socket) -> io::Result<()> {
+    Ok(())
+}
+
 /// Fails, because no portable option limits only the unsent bytes.
 pub fn limit_unsent_bytes(_socket: &Socket, _bytes: u32) -> io::Result<()> {
     Err(ErrorKind::Unsupported.into())

@@ -94,6 +94,11 @@ pub fn set_user_timeout(socket: &Socket, timeout: Option<Duration>) -> io::Resul
     socket.set_tcp_user_timeout(timeout)
 }
 
+/// Sends the acknowledgement that TCP would otherwise delay.
+pub fn acknowledge_now(socket: &Socket) -> io::Result<()> {
+    socket.set_tcp_quickack(true)
+}
+
 /// Limits the bytes that the kernel takes before it can send them.
 pub fn limit_unsent_bytes(socket: &Socket, bytes: u32) -> io::Result<()> {
     socket.set_tcp_notsent_lowat(bytes)
