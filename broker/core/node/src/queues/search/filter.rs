@@ -5,28 +5,12 @@ use std::collections::BTreeMap;
 use leveret_amqp_codec::field_table::{FieldRef, TableRef};
 use leveret_amqp_codec::properties::Property;
 use leveret_amqp_codec::{FieldValue, PropertiesRef};
+use leveret_lines::{PROPERTY_NAMES, property_named, property_number};
 use leveret_queue::{Message, Obstacle, Seq};
 use leveret_topology::Refusal;
 use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
-/// The names of the properties, in the order of [`Property::ALL`].
-pub(crate) const PROPERTY_NAMES: [&str; 14] = [
-    "content_type",
-    "content_encoding",
-    "headers",
-    "delivery_mode",
-    "priority",
-    "correlation_id",
-    "reply_to",
-    "expiration",
-    "message_id",
-    "timestamp",
-    "type",
-    "user_id",
-    "app_id",
-    "cluster_id",
-];
 const IDS_MAX: usize = 10_000;
 const HEADERS_MAX: usize = 32;
 /// A pattern is compared with every value of a header, at a cost that grows with its length.
@@ -43,26 +27,6 @@ pub(super) fn cause_name(cause: Obstacle) -> &'static str {
         Obstacle::Unavailable(_) | Obstacle::Node => "unavailable",
         Obstacle::Various => "various",
     }
-}
-
-/// The property with this name.
-pub(crate) fn property_named(name: &str) -> Option<Property> {
-    PROPERTY_NAMES
-        .iter()
-        .position(|known| *known == name)
-        .map(|at| Property::ALL[at])
-}
-
-/// The value of a property that is a number.
-pub(crate) fn property_number(property: Property, raw: &[u8]) -> Option<u64> {
-    matches!(
-        property,
-        Property::DeliveryMode | Property::Priority | Property::Timestamp
-    )
-    .then(|| {
-        raw.iter()
-            .fold(0, |number, byte| number << 8 | u64::from(*byte))
-    })
 }
 
 /// Conditions as a user gives them. A message must meet all.

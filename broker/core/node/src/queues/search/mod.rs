@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::filter::{Death, Filter, PROPERTY_NAMES, property_named, property_number};
+pub(crate) use self::filter::{Death, Filter};
 use self::scan::Outcome;
 pub(crate) use self::scan::{Content, Found, Group, Mode, Page, Scan, State, add_group};
 use crate::replicas::rpc::REQUEST_TIMEOUT;

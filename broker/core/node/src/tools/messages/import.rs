@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::limits::{LimitCheck, Load};
 use super::publish::{Destination, Publisher, Routed};
-use super::{Caller, Messages, Result, lines};
+use super::{Caller, Messages, Result};
 use crate::queues::search::{Content, State};
 
 /// The limit on the messages of one request.
@@ -116,7 +116,14 @@ impl Messages {
 
     /// Refuses a message that a client could not publish.
     fn check_line(&self, publisher: &Publisher<'_>, line: &str) -> Result<(Content, Routed)> {
-        let content = lines::decode(line, &publisher.source.name).map_err(Refusal::precondition)?;
+        let message = leveret_lines::decode(line, &publisher.source.name);
+        let message = message.map_err(Refusal::precondition)?;
+        let content = Content {
+            exchange: message.exchange.into(),
+            routing_key: message.routing_key.into(),
+            properties: message.properties.into(),
+            body: message.body.into(),
+        };
         let (body_max, frame_max) = (
             self.queues.message_bytes_max(),
             self.base.config.limits.frame_max,

@@ -13,7 +13,6 @@ mod job;
 mod jobs;
 mod keys;
 mod limits;
-mod lines;
 mod publish;
 mod read;
 mod resume;

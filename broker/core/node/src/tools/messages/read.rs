@@ -8,7 +8,7 @@ use leveret_topology::{QueueInfo, Refusal};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Messages, Result, lines, show};
+use super::{Messages, Result, show};
 use crate::queues::search::{Filter, Mode, Page, Scan, add_group};
 
 /// A request ends after this time, or when its reply has about this size or these items.
@@ -113,7 +113,14 @@ impl Messages {
         let mut reply = self.read(queue, scan, &mut |page| {
             count += page.found.len();
             for found in page.found.iter().filter(|_| !query.dry_run) {
-                text.extend([&lines::encode(found), "\n"]);
+                let message = leveret_lines::Message::<&[u8]> {
+                    exchange: &found.content.exchange,
+                    routing_key: &found.content.routing_key,
+                    properties: &found.content.properties,
+                    body: &found.content.body,
+                };
+                let fields = json!({"id": found.seq.to_string(), "enqueued_at": found.enqueued_at});
+                text.extend([&leveret_lines::encode(&message, fields), "\n"]);
             }
             text.len() < REPLY_BYTES
         })?;

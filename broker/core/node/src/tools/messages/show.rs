@@ -2,13 +2,13 @@
 
 use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp_codec::properties::Property;
+use leveret_lines::{self as lines, PROPERTY_NAMES, property_number};
 use leveret_topology::{QueueInfo, QueueType, arguments_to_json};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::lines;
-use crate::queues::search::{Death, Found, PROPERTY_NAMES, property_number};
+use crate::queues::search::{Death, Found};
 
 /// A longer body is not parsed as JSON.
 pub(super) const PARSED_BYTES_MAX: u32 = 1 << 20;

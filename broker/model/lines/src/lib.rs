@@ -1,5 +1,9 @@
-//! The JSON Lines of export and import, which keep every property and the type of every header.
-//! `docs/reference/messages.md` describes the format.
+//! The JSON Lines of export, import and `consume --json`, which keep every property and the type of
+//! every header. `docs/reference/messages.md` describes the format.
+
+#![forbid(unsafe_code)]
+
+mod properties;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +16,7 @@ use leveret_amqp10_codec::{hidden_keys, without_hidden_keys};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use crate::queues::search::{Content, Found, PROPERTY_NAMES, property_named, property_number};
+pub use self::properties::{PROPERTY_NAMES, property_named, property_number};
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -27,8 +31,21 @@ const ORIGINAL_BYTES_MAX: usize = 1 << 20;
 const IGNORED_FIELDS: &str = "id enqueued_at due_at age_ms state offset redelivered message_count death oslo formatted truncated \
     unacked_ms node connection client user channel consumer_tag";
 
+/// The parts of a message that a line holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Message<B> {
+    /// The exchange that the message was published to.
+    pub exchange: B,
+    /// The routing key that the message was published with.
+    pub routing_key: B,
+    /// The encoded property flags and list.
+    pub properties: B,
+    /// The body.
+    pub body: B,
+}
+
 /// The characters of JSON, each with whether it belongs to a string.
-pub(super) fn with_quoting(json: &str) -> impl Iterator<Item = (char, bool)> {
+pub fn with_quoting(json: &str) -> impl Iterator<Item = (char, bool)> {
     let (mut is_inside, mut is_escaped) = (false, false);
     json.chars().map(move |c| {
         is_inside ^= c == '"' && !is_escaped;
@@ -38,7 +55,7 @@ pub(super) fn with_quoting(json: &str) -> impl Iterator<Item = (char, bool)> {
 }
 
 /// A body as text, and the name of its encoding.
-pub(super) fn payload(body: &[u8]) -> (String, &'static str) {
+pub fn payload(body: &[u8]) -> (String, &'static str) {
     match std::str::from_utf8(body) {
         // JSON takes six bytes for a control character, so binary data is shorter in base64.
         Ok(text) if memchr::memchr(0, body).is_none() => (text.to_owned(), "string"),
@@ -87,13 +104,14 @@ fn encode_value(value: &FieldValue, depth: usize) -> (&'static str, Value) {
     (value.type_name(), json)
 }
 
-/// The line of a message, without its newline.
-pub(super) fn encode(found: &Found) -> String {
-    let (content, mut properties) = (&found.content, Map::new());
-    let visible = without_hidden_keys(&content.properties);
-    let all = PropertiesRef::new(visible.as_deref().unwrap_or(&content.properties));
+/// The line of a message, without its newline. `line` is an object with further fields, which an
+/// import must ignore.
+pub fn encode(content: &Message<&[u8]>, mut line: Value) -> String {
+    let mut properties = Map::new();
+    let visible = without_hidden_keys(content.properties);
+    let all = PropertiesRef::new(visible.as_deref().unwrap_or(content.properties));
     let mut headers = all.decode_headers().unwrap_or_default();
-    let bcc = hidden_keys(&content.properties).map(|key| FieldValue::LongStr(key.to_vec()));
+    let bcc = hidden_keys(content.properties).map(|key| FieldValue::LongStr(key.to_vec()));
     let bcc = Vec::from_iter(bcc);
     if !bcc.is_empty() {
         // An import hides the keys of this header again.
@@ -108,16 +126,14 @@ pub(super) fn encode(found: &Found) -> String {
         };
         properties.insert(PROPERTY_NAMES[property as usize].to_owned(), value);
     }
-    let (payload, encoding) = payload(&content.body);
-    let mut line = json!({
-        "id": found.seq.to_string(), "enqueued_at": found.enqueued_at, "payload_encoding": encoding,
-        "exchange": encode_bytes(&content.exchange),
-        "routing_key": encode_bytes(&content.routing_key),
-    });
+    let (payload, encoding) = payload(content.body);
+    line["payload_encoding"] = encoding.into();
+    line["exchange"] = encode_bytes(content.exchange);
+    line["routing_key"] = encode_bytes(content.routing_key);
     (line["properties"], line["payload"]) = (properties.into(), payload.into());
     // Additions alone are left out: the headers have them, and any user may import those.
     if let Some(original) = all.original()
-        && leveret_amqp10_codec::message::added::has_publishers_original(&content.properties)
+        && leveret_amqp10_codec::message::added::has_publishers_original(content.properties)
     {
         line["original"] = STANDARD.encode(original).into();
     }
@@ -184,7 +200,11 @@ fn decode_value(kind: &Value, value: &Value) -> Option<FieldValue> {
     })
 }
 
-fn decode_headers(value: &Value) -> Result<FieldTable> {
+/// Parses headers: an object, or a list of `[name, type, value]`.
+///
+/// # Errors
+/// The value has another shape, or a header's value does not fit its type.
+pub fn decode_headers(value: &Value) -> Result<FieldTable> {
     const SHAPE: &str = "headers must be an object, or a list of [name, type, value]";
     if let Value::Object(fields) = value {
         return Ok(leveret_topology::table_from_json(fields)?
@@ -244,7 +264,10 @@ fn decode_properties(value: &Value) -> Result<Vec<u8>> {
 }
 
 /// Parses a line. A message without a routing key gets `queue` as one.
-pub(super) fn decode(line: &str, queue: &str) -> Result<Content> {
+///
+/// # Errors
+/// Says which field is invalid.
+pub fn decode(line: &str, queue: &str) -> Result<Message<Vec<u8>>> {
     // The first field of an object allocates a whole node of a tree.
     let values = |(c, is_quoted): (char, bool)| match c {
         ',' | '[' | ':' if !is_quoted => 1,
@@ -282,10 +305,7 @@ pub(super) fn decode(line: &str, queue: &str) -> Result<Content> {
     }
     let mut short =
         |name, default: &str| take(name).map_or(Ok(default.into()), |it| decode_short(&it, name));
-    let (exchange, routing_key) = (
-        short("exchange", "")?.into(),
-        short("routing_key", queue)?.into(),
-    );
+    let (exchange, routing_key) = (short("exchange", "")?, short("routing_key", queue)?);
     let mut properties = decode_properties(&take("properties").unwrap_or_else(|| json!({})))?;
     if let Some(original) = take("original") {
         let bytes = decode_base64(&original).filter(|it| it.len() <= ORIGINAL_BYTES_MAX);
@@ -299,11 +319,11 @@ pub(super) fn decode(line: &str, queue: &str) -> Result<Content> {
         .find(|name| !IGNORED_FIELDS.split(' ').any(|it| it == *name))
     {
         Some(name) => Err(format!("unknown field '{name:.64}'")),
-        None => Ok(Content {
+        None => Ok(Message {
             exchange,
             routing_key,
-            properties: properties.into(),
-            body: body.into(),
+            properties,
+            body,
         }),
     }
 }
