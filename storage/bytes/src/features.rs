@@ -142,6 +142,8 @@ features! {
         RefusableJobs = 11,
         /// A shovel may give back the messages that it has set aside, without a failed delivery.
         GivenBackMessages = 11,
+        /// A shovel may post to a URL.
+        WebhookShovels = 11,
         /// The metadata records who has built each route.
         RouteAuthors = 11,
         /// A password that is set as a hash may keep the user's old password.

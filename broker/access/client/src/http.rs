@@ -1,4 +1,5 @@
-//! A client for management APIs and authentication services: one request per connection.
+//! A client for management APIs, discovery services and webhooks: one request per connection.
+//! It follows no redirect.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -54,7 +55,7 @@ pub struct Limits {
     pub connect_timeout: Duration,
     /// Timeout from the TCP connection to the end of the response.
     pub response_timeout: Duration,
-    /// Largest response body in bytes.
+    /// Largest response body in bytes. With 0, the body is not read, and only the status counts.
     pub body_bytes_max: usize,
 }
 
@@ -99,7 +100,7 @@ impl From<hyper::Error> for Error {
 
 impl Server {
     /// Sends one request over a new connection. `path` starts with `/` and is percent-encoded.
-    /// `header` is the name and value of a further header.
+    /// `headers` are the names and values of further headers. The content type defaults to JSON.
     ///
     /// # Errors
     /// No complete response arrived within `limits`.
@@ -107,14 +108,16 @@ impl Server {
         &self,
         method: Method,
         path: &str,
-        header: Option<(&str, &str)>,
+        headers: &[(&str, &str)],
         body: Bytes,
         limits: Limits,
     ) -> Result<Response, Error> {
         let mut request = Request::builder().method(method).uri(path);
-        request = request.header(CONTENT_TYPE, "application/json");
-        if let Some((name, value)) = header {
-            request = request.header(name, value);
+        if !headers.iter().any(|(name, _)| CONTENT_TYPE == *name) {
+            request = request.header(CONTENT_TYPE, "application/json");
+        }
+        for (name, value) in headers {
+            request = request.header(*name, *value);
         }
         if !self.user.is_empty() || !self.password.is_empty() {
             let credentials = STANDARD.encode(format!("{}:{}", self.user, self.password));
@@ -157,7 +160,7 @@ impl Server {
             .enable_all()
             .build()
             .map_err(Error::Unreachable)?;
-        let response = runtime.block_on(self.send(method, path, None, body, limits));
+        let response = runtime.block_on(self.send(method, path, &[], body, limits));
         // Dropping the runtime would wait for a name lookup that has timed out.
         runtime.shutdown_background();
         response
@@ -193,6 +196,10 @@ async fn exchange(
     let response = async {
         let response = sender.send_request(request).await?;
         let status = response.status().as_u16();
+        if body_bytes_max == 0 {
+            let body = Bytes::new();
+            return Ok(Response { status, body });
+        }
         match Limited::new(response.into_body(), body_bytes_max)
             .collect()
             .await
@@ -254,7 +261,7 @@ mod tests {
         };
         tokio::join!(
             serve,
-            server.send(Method::POST, "/a", None, "{}".into(), LIMITS)
+            server.send(Method::POST, "/a", &[], "{}".into(), LIMITS)
         )
     }
 
@@ -309,7 +316,7 @@ mod tests {
             ..LIMITS
         };
         let response = server
-            .send(Method::GET, "/", None, Bytes::new(), limits)
+            .send(Method::GET, "/", &[], Bytes::new(), limits)
             .await;
         assert!(matches!(response, Err(Error::Timeout)), "{response:?}");
         assert!(!format!("{server:?}").contains("s3cret"));

@@ -2,7 +2,7 @@
 //!
 //! - [`uri`] splits a URI into its parts. Every scheme that the product accepts goes through it.
 //! - [`tls`] builds the client side of TLS from certificate files.
-//! - [`http`] sends one request to a management API or an authentication service.
+//! - [`http`] sends one request to a management API, a discovery service or a webhook.
 //! - [`grpc`] makes one call to etcd.
 //! - [`amqp`] is an AMQP 0-9-1 client with one connection and one channel. It can also stand for
 //!   one AMQP 1.0 link.

@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Ends every error about a server that cannot be verified.
-const REMEDY: &str =
+pub(crate) const REMEDY: &str =
     "Name the server's CA with `cacertfile`, or set `verify=verify_none` to accept any server";
 /// The `server_name_indication` that turns SNI off and, if there is a `cacertfile`, the check of the name.
 const NO_SNI: &str = "disable";

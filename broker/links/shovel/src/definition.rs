@@ -10,6 +10,7 @@ use leveret_amqp10_codec::{Value as Amqp10Value, encode};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Closed, Content, Delivery, Link, short};
 use leveret_client::link::shovel::{PROPERTIES, validate};
+use leveret_client::link::webhook::Webhook;
 use leveret_topology::arguments_from_json;
 use leveret_transfer::{AckMode, Forward, without_bcc};
 use serde_json::{Map, Value};
@@ -65,6 +66,8 @@ pub enum Target {
     Queue(Queue),
     /// An exchange and a routing key, each defaulting to the message's own.
     Exchange(Option<String>, Option<String>),
+    /// A URL, which gets one request for each message.
+    Url(Box<Webhook>),
 }
 
 /// A shovel.
@@ -84,7 +87,7 @@ pub struct Definition {
     pub prefetch: u16,
     /// When it ends.
     pub delete_after: DeleteAfter,
-    /// Destinations, in the order in which they are tried.
+    /// Destinations, in the order in which they are tried. A [`Target::Url`] has none.
     pub dest_uris: Vec<Uri>,
     /// Where messages go.
     pub target: Target,
@@ -199,9 +202,10 @@ impl Definition {
                 text(fields, "src-exchange-key").unwrap_or_default(),
             ),
         };
-        let target = match queue("dest")? {
-            Some(queue) => Target::Queue(queue),
-            None => Target::Exchange(
+        let target = match (Webhook::of(value)?, queue("dest")?) {
+            (Some(webhook), _) => Target::Url(Box::new(webhook)),
+            (None, Some(queue)) => Target::Queue(queue),
+            (None, None) => Target::Exchange(
                 text(fields, "dest-exchange"),
                 text(fields, "dest-exchange-key"),
             ),
@@ -258,7 +262,10 @@ impl Definition {
             consumer_arguments: arguments(fields, "src-consumer-args")?,
             prefetch,
             delete_after,
-            dest_uris: uris_of(fields, "dest")?,
+            dest_uris: match target {
+                Target::Url(_) => Vec::new(),
+                _ => uris_of(fields, "dest")?,
+            },
             target,
             ack_mode,
             drops_unroutable: text(fields, "dest-unroutable").as_deref() == Some("drop"),
@@ -283,6 +290,11 @@ impl Definition {
             AckMode::NoAck if self.has_local_source => AckMode::OnPublish,
             ack_mode => ack_mode,
         }
+    }
+
+    /// Whether the destination is a URL.
+    pub(crate) fn posts(&self) -> bool {
+        matches!(self.target, Target::Url(_))
     }
 
     /// The link from the source, if that speaks AMQP 1.0.
@@ -318,6 +330,7 @@ impl Definition {
         };
         match &self.target {
             Target::Queue(queue) => ends.push(("dest_queue", queue.name.clone())),
+            Target::Url(_) => ends.push(("dest_protocol", "http".to_owned())),
             Target::Exchange(name, key) => {
                 let named = [("dest_exchange", name), ("dest_exchange_key", key)];
                 let given = named.into_iter();
@@ -365,6 +378,11 @@ impl Definition {
                 if let Some(key) = key {
                     publish.routing_key = short(key)?;
                 }
+            }
+            Target::Url(_) => {
+                let properties = self.properties(&delivery.content, way);
+                let so_far = properties.as_ref().unwrap_or(&delivery.content.properties);
+                return Ok((publish, without_bcc(so_far).or(properties)));
             }
         }
         let (mut properties, names_queue) = match &self.dest_address {

@@ -14,6 +14,7 @@
 pub mod connect;
 mod declared;
 pub mod definition;
+mod http_headers;
 mod position;
 pub mod registry;
 pub mod renewal;

@@ -31,7 +31,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 async fn await_silence(server: &Server) {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let probe = server.send(Method::GET, "/api/whoami", None, Bytes::new(), LIMITS);
+        let probe = server.send(Method::GET, "/api/whoami", &[], Bytes::new(), LIMITS);
         if tokio::time::timeout(PROBE_TIMEOUT, probe).await.is_err() {
             return;
         }
@@ -138,7 +138,7 @@ impl Http {
         let path = format!("/api{path}");
         tokio::select! {
             biased;
-            response = server.send(method, &path, Some(TOOL_HEADER), body, LIMITS) => {
+            response = server.send(method, &path, &[TOOL_HEADER], body, LIMITS) => {
                 response.map_err(|error| error.to_string())
             }
             () = Box::pin(await_silence(&server)) => Err("the broker does not answer".to_owned()),

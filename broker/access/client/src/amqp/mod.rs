@@ -156,7 +156,7 @@ pub struct Incoming {
     pub channel: u16,
     /// The method.
     pub method: Method,
-    /// The message, for `basic.deliver`, `basic.get-ok` and `basic.return`.
+    /// The message, for a method that has one.
     pub content: Option<Content>,
 }
 
@@ -213,7 +213,7 @@ pub fn short(text: &str) -> Result<ShortStr, Closed> {
 }
 
 impl Client {
-    /// Wraps a stream without running the handshake, for tests that script the peer.
+    /// Wraps a stream without running the handshake, for a peer in this process that needs none.
     pub fn over(stream: Box<dyn Wire>) -> Client {
         let now = Instant::now();
         Client {
@@ -731,7 +731,11 @@ impl Client {
                 self.blocked = false;
                 Ok(None)
             }
-            Method::BasicDeliver(_) | Method::BasicGetOk(_) | Method::BasicReturn(_) => {
+            // A shovel's webhook takes publishes from the far end of a pipe.
+            Method::BasicDeliver(_)
+            | Method::BasicGetOk(_)
+            | Method::BasicReturn(_)
+            | Method::BasicPublish(_) => {
                 self.partial = Some(PartialMessage::new(method));
                 Ok(None)
             }

@@ -3,6 +3,7 @@
 
 pub mod federation;
 pub mod shovel;
+pub mod webhook;
 
 use leveret_amqp_codec::ReplyCode;
 use leveret_topology::{Command, Refusal};

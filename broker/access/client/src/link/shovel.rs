@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use super::webhook::{self, TIMEOUT_S_MAX, Webhook};
 use crate::amqp::uri::{Uri, VHOST};
 use leveret_amqp_codec::properties::Property;
 use serde_json::{Map, Value};
@@ -167,6 +168,13 @@ fn seconds(name: &str, value: &Value) -> FieldError {
     }
 }
 
+fn timeout(name: &str, value: &Value) -> FieldError {
+    match value.as_u64() {
+        Some(1..=TIMEOUT_S_MAX) => None,
+        _ => should(name, &format!("1 to {TIMEOUT_S_MAX} seconds"), value),
+    }
+}
+
 fn delete_after(name: &str, value: &Value) -> FieldError {
     match value {
         Value::String(word) if word == "never" || word == "queue-length" => None,
@@ -286,6 +294,26 @@ const AMQP10_DESTINATION: Fields = &[
     ("dest-uri", None),
 ];
 
+/// [`Webhook::of`] checks the URL.
+const URL_DESTINATION: Fields = &[
+    ("dest-publish-properties", Some(properties)),
+    ("dest-add-timestamp-header", Some(boolean)),
+    ("dest-add-forward-headers", Some(boolean)),
+    ("dest-timeout", Some(timeout)),
+    ("dest-uri", Some(|_, _| None)),
+];
+
+/// The errors of a shovel that posts to a URL, apart from those of single fields.
+fn webhook_errors(value: &Value) -> impl Iterator<Item = String> {
+    let differs = |key: &str, only: &str| value.get(key).is_some_and(|given| given != only);
+    let conflicts = [("ack-mode", "on-confirm"), ("dest-protocol", "amqp091")];
+    let conflicts = conflicts.map(|(key, only)| {
+        differs(key, only).then(|| format!("Cannot specify this '{key}' with a URL in 'dest-uri'"))
+    });
+    let url = Webhook::of(value).err();
+    url.into_iter().chain(conflicts.into_iter().flatten())
+}
+
 const SOURCE: Fields = &[
     ("src-predeclared", Some(boolean)),
     ("src-delete-after", Some(delete_after)),
@@ -322,9 +350,9 @@ const COMMON: Fields = &[
 
 /// The keys of a shovel's parameter.
 pub fn keys() -> impl Iterator<Item = &'static str> {
-    let of_amqp10 = ["dest-address", "src-address"];
+    let others = ["dest-address", "src-address", "dest-timeout"];
     let fields = [DESTINATION, SOURCE, COMMON].into_iter().flatten();
-    fields.map(|(key, _)| *key).chain(of_amqp10)
+    fields.map(|(key, _)| *key).chain(others)
 }
 
 /// One error that lists all unknown keys, if there are any.
@@ -348,8 +376,14 @@ pub fn validate(name: &str, value: &Value, may_enter: MayEnter<'_>) -> Vec<Strin
     };
     let mut wrong = Vec::new();
     let [from_amqp10, to_amqp10] = ["src", "dest"].map(|side| speaks_amqp10(value, side));
+    let to_url = webhook::url_in(value).is_some();
+    if to_url {
+        wrong.extend(webhook_errors(value));
+    }
     let expected = [
-        if to_amqp10 {
+        if to_url {
+            URL_DESTINATION
+        } else if to_amqp10 {
             AMQP10_DESTINATION
         } else {
             DESTINATION
@@ -480,8 +514,16 @@ mod tests {
                 "user \"ann\" may not connect to vhost \"secret\"",
             ),
             (
-                json!({"dest-uri": ["amqp://", "http://u:hush@x"]}),
+                json!({"src-uri": ["amqp://", "http://u:hush@x"]}),
                 "\"http://x\" not a valid URI: {unexpected_uri_scheme,\"http\"}",
+            ),
+            (
+                json!({"dest-uri": ["amqp://", "http://u:hush@x"], "dest-queue": null}),
+                "dest-uri should be one URL, or a list of AMQP URIs",
+            ),
+            (
+                json!({"dest-uri": "http://x", "dest-queue": null, "ack-mode": "no-ack"}),
+                "Cannot specify this 'ack-mode' with a URL in 'dest-uri'",
             ),
             (
                 json!({"src-protocol": "amqp10", "src-uri": "amqp://a", "src-queue": null}),

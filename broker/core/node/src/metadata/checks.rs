@@ -4,7 +4,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use leveret_bytes::Location;
+use leveret_bytes::{ClusterFeature, Location};
+use leveret_client::link::webhook;
 use leveret_topology::{
     Command, DeclareQueue, Name, Pattern, QuorumRules, Refusal, SetPolicy, setting,
 };
@@ -26,6 +27,17 @@ impl MetadataLog {
                 .topology()
                 .check_policy_count(set, pending, version)?;
             self.try_pattern(set, PATTERN_TIMEOUT)?;
+        }
+        // The replicas of an older node would store such a shovel, and then fail to run it.
+        if let Command::SetParameter(set) = command
+            && webhook::is_in(&set.component, &set.value)
+            && !ClusterFeature::WebhookShovels.is_on(&self.base)
+        {
+            return Err(Refusal::precondition(format!(
+                "Validation failed\n\na shovel that posts to a URL needs cluster version {}. \
+                 Upgrade all nodes, then run `leveret ctl finalize_upgrade`\n",
+                ClusterFeature::WebhookShovels.since()
+            )));
         }
         self.rules.check_count_limits(&self.base, command, pending)
     }

@@ -2,7 +2,7 @@
 
 use leveret_amqp_codec::method::{BasicCancel, QueueBind};
 use leveret_client::amqp::uri::VHOST;
-use leveret_client::amqp::{CloseCause, STREAM_OFFSET, short};
+use leveret_client::amqp::{Client, CloseCause, STREAM_OFFSET, short};
 use leveret_transfer::{CONSUMER_TAG, Failure, Plan, Transfer};
 use tokio::time::Instant;
 
@@ -29,18 +29,50 @@ pub(super) enum Attempt {
     Again,
 }
 
+/// An open connection to a shovel's destination.
+pub(super) struct Destination<'a> {
+    pub client: Client,
+    /// Its address, without a secret.
+    pub shown: &'a str,
+}
+
 impl Shovel {
     pub(super) async fn once(&self, attempt: usize) -> Result<Attempt, Failure> {
         let definition = &self.definition;
-        let connector = Connector {
-            host: &*self.host,
-            vhost: VHOST,
-            name: &format!("Shovel {}", definition.name),
-        };
-        let (dest_uri, mut destination) = connector
+        if let Target::Url(webhook) = &definition.target {
+            return Box::pin(self.post(webhook, attempt)).await;
+        }
+        let (uri, mut client) = self
+            .connector()
             .first_with(&definition.dest_uris, attempt, definition.dest_link())
             .await
             .map_err(Failure::Destination)?;
+        if uri.host.is_none() {
+            client.carry_originals();
+        }
+        let shown = &uri.shown;
+        self.move_to(Destination { client, shown }, attempt).await
+    }
+
+    fn connector(&self) -> Connector<'_> {
+        Connector {
+            host: &*self.host,
+            vhost: VHOST,
+            name: &self.connection_name,
+        }
+    }
+
+    /// Connects to the source, and moves its messages to `destination`.
+    pub(super) async fn move_to(
+        &self,
+        destination: Destination<'_>,
+        attempt: usize,
+    ) -> Result<Attempt, Failure> {
+        let Destination {
+            client: mut destination,
+            shown: dest_uri,
+        } = destination;
+        let (definition, connector) = (&self.definition, self.connector());
         let (src_uri, mut source) = connector
             .first_with(&definition.src_uris, attempt, definition.src_link())
             .await
@@ -48,9 +80,6 @@ impl Shovel {
         source.name_shovel(&definition.vhost, &definition.name);
         if src_uri.host.is_none() {
             source.carry_originals();
-        }
-        if dest_uri.host.is_none() {
-            destination.carry_originals();
         }
         let at_source = Declared::run(&mut source, &definition.src_declarations).await;
         let mut at_source = at_source.map_err(Failure::Source)?;
@@ -91,13 +120,13 @@ impl Shovel {
             let (_, reader) = connected.await.map_err(Failure::Source)?;
             self.check_passed(reader, &queue, &mut position).await?;
         }
-        self.set(State::Running, "", Some((src_uri, dest_uri)));
+        self.set(State::Running, "", Some((&src_uri.shown, dest_uri)));
         let Definition { vhost, name, .. } = definition;
         tracing::info!(
             vhost,
             name,
             source = src_uri.shown,
-            destination = dest_uri.shown,
+            destination = dest_uri,
             "shovel started"
         );
         let plan = Plan {
@@ -114,7 +143,7 @@ impl Shovel {
             offsets: Offsets::default(),
             cluster: self.host.cluster_name(),
             src_uri: &src_uri.shown,
-            dest_uri: &dest_uri.shown,
+            dest_uri,
         };
         let mut transfer =
             Transfer::open(&mut source, &mut destination, &plan, &mut watching).await?;
@@ -233,6 +262,10 @@ impl Shovel {
                 for (name, count) in transfer.figures() {
                     let text = count.map_or("unlimited".to_owned(), |it| it.to_string());
                     *self.status.lock().figure(name) = text;
+                }
+                if self.definition.posts() {
+                    // A message also waits after the transfer has published it into the pipe.
+                    *self.status.lock().figure("pending") = transfer.held().count().to_string();
                 }
                 renewal.send(&mut transfer, &at_source.binds).await?;
                 // A slow renewal must not use up the time until the next one.

@@ -3,6 +3,7 @@
 
 mod attempt;
 mod host;
+mod post;
 mod progress;
 mod queues;
 mod resume;
@@ -10,7 +11,6 @@ mod status;
 
 use std::sync::Arc;
 
-use leveret_client::amqp::uri::Uri;
 use parking_lot::Mutex;
 
 use self::attempt::Attempt;
@@ -22,6 +22,7 @@ pub use status::{State, Status};
 /// Runs a definition and publishes its status.
 pub struct Shovel {
     definition: Definition,
+    connection_name: String,
     status: Arc<Mutex<Status>>,
     host: Arc<dyn Host>,
 }
@@ -51,20 +52,36 @@ impl Shovel {
         let ends = definition.ends().into_iter();
         status.lock().ends = ends.map(|(name, value)| (name.to_owned(), value)).collect();
         Shovel {
+            connection_name: format!("Shovel {}", definition.name),
             definition,
             status,
             host,
         }
     }
 
-    fn set(&self, state: State, reason: &str, uris: Option<(&Uri, &Uri)>) {
+    fn set(&self, state: State, reason: &str, uris: Option<(&str, &str)>) {
         let mut status = self.status.lock();
         status.state = state;
         status.blocked = false;
         status.reason = reason.to_owned();
-        let shown = uris.map(|(src, dest)| (src.shown.clone(), dest.shown.clone()));
+        let shown = uris.map(|(src, dest)| (src.to_owned(), dest.to_owned()));
         (status.src_uri, status.dest_uri) = shown.unwrap_or_default();
         status.changed_ms = self.host.now_ms();
+    }
+
+    /// Shows why messages do not arrive, or with `None` that they do again.
+    fn set_stalled(&self, reason: Option<&str>) {
+        let mut status = self.status.lock();
+        if reason.is_some() && !status.blocked {
+            tracing::warn!(
+                vhost = status.vhost,
+                name = status.name,
+                reason,
+                "shovel is blocked; its source keeps the messages. Check the destination"
+            );
+        }
+        status.blocked = reason.is_some();
+        status.reason = reason.unwrap_or_default().to_owned();
     }
 
     /// Moves messages until the limit is reached, or forever. The future can be dropped at any

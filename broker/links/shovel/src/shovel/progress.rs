@@ -65,17 +65,11 @@ impl Watch for Watching<'_> {
     }
 
     fn stalled(&mut self, reason: Option<&str>) {
-        let mut status = self.shovel.status.lock();
-        if reason.is_some() && !status.blocked {
-            tracing::warn!(
-                vhost = status.vhost,
-                name = status.name,
-                reason,
-                "shovel is blocked; its source keeps the messages. Check the destination"
-            );
+        // The transfer would replace the answer of a webhook by a guess.
+        let has_answer = self.shovel.definition.posts() && self.shovel.status.lock().blocked;
+        if reason.is_none() || !has_answer {
+            self.shovel.set_stalled(reason);
         }
-        status.blocked = reason.is_some();
-        status.reason = reason.unwrap_or_default().to_owned();
     }
 
     fn dropped(&mut self) {

@@ -7,9 +7,12 @@
 //!
 //! A link runs on a node's host, so a broker there would take it for a local client. If its login
 //! could need that, its URI gets [`NO_LOOPBACK`], which also stays in exports and backups.
+//!
+//! A shovel that posts to a URL makes requests from a node's host, to any address that this reaches.
+//! Only an administrator may set or change one.
 
 use leveret_client::amqp::uri::{NO_LOOPBACK, Uri};
-use leveret_client::link::{federation, shovel};
+use leveret_client::link::{federation, shovel, webhook};
 use leveret_topology::{Refusal, SetParameter};
 use serde_json::Value;
 
@@ -20,8 +23,10 @@ use crate::reply::Result;
 /// local client.
 ///
 /// # Errors
-/// Such a URI names another user, or the caller's permissions are not stored in the broker.
+/// Such a URI names another user, the caller's permissions are not stored in the broker, or the
+/// link posts to a URL.
 pub(super) fn confine(call: &Call, set: &mut SetParameter) -> Result<()> {
+    refuse_webhook(call, set)?;
     let fields: &[&str] = match set.component.as_str() {
         shovel::COMPONENT => &["src-uri", "dest-uri"],
         federation::UPSTREAM => &["uri"],
@@ -40,6 +45,20 @@ pub(super) fn confine(call: &Call, set: &mut SetParameter) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn refuse_webhook(call: &Call, set: &SetParameter) -> Result<()> {
+    let topology = call.topology();
+    let vhost = topology.vhost(&set.vhost);
+    let stored = vhost.and_then(|vhost| vhost.parameter(&set.component, &set.name));
+    let posts = |value: &Value| webhook::is_in(&set.component, value);
+    if !posts(&set.value) && !stored.is_some_and(posts) {
+        return Ok(());
+    }
+    Err(Refusal::precondition(
+        "Validation failed\n\nonly an administrator may set or change a shovel that posts to a URL\n",
+    )
+    .into())
 }
 
 fn confine_uri(call: &Call, text: &mut String) -> Result<()> {

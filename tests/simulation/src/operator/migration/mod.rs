@@ -257,7 +257,7 @@ impl Migration {
             body_bytes_max: 1 << 20,
         };
         let path = format!("/api/{kind}/{VHOST}?columns=name,source");
-        match server.send(method, &path, None, "".into(), limits).await {
+        match server.send(method, &path, &[], "".into(), limits).await {
             Ok(it) if it.status < 300 => Ok(serde_json::from_slice(&it.body).unwrap_or_default()),
             failed => Err(format!("{failed:?}")),
         }

@@ -46,7 +46,9 @@ impl Endpoint {
         token: Option<(&str, &str)>,
         body: String,
     ) -> Result<Response, String> {
-        let sent = self.server.send(method, path, token, body.into(), LIMITS);
+        let sent = self
+            .server
+            .send(method, path, token.as_slice(), body.into(), LIMITS);
         sent.await.map_err(|error| self.failure(error))
     }
 
