@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::Config;
-use leveret_ctl::{Tool, is_top_level_verb};
+use leveret_ctl::{BrokerUrl, Tool, is_top_level_verb};
 
 use crate::local_cluster;
 use crate::server::Ephemeral;
@@ -82,6 +82,7 @@ fn ungrouped_command() -> Command {
         .subcommand(config_check::command())
         .subcommand(migrate_command())
         .subcommand(ctl_command("status", "Shows the node's status; short for `leveret ctl status`"))
+        .subcommand(ctl_command("top", "Shows the queues live, with their depths and rates; short for `leveret ctl top`"))
         .subcommand(ctl_command("doctor", "Lists what is wrong right now, and what to do; short for `leveret ctl doctor`"))
         .subcommand(ctl_command("calls", "Shows which RPC service is slow; short for `leveret ctl calls`"))
         .subcommand(ctl_command("trace", "Follows messages through the cluster; short for `leveret ctl trace`"))
@@ -127,7 +128,7 @@ fn migrate_command() -> Command {
             Arg::new("to")
                 .long("to")
                 .value_name("ADDRESS")
-                .help("The destination's HTTP API [default: LEVERET_MIGRATE_TO, amqp+http://guest:guest@127.0.0.1:15672]"),
+                .help("The destination's HTTP API [default: LEVERET_MIGRATE_TO, the broker of LEVERET_URL, or amqp+http://guest:guest@127.0.0.1:15672]"),
         )
         .arg(
             Arg::new("vhost")
@@ -217,7 +218,7 @@ pub fn main() -> ExitCode {
         Some(("messages", matches)) => Ok(leveret_ctl::message_tools::run(matches)),
         Some(("check", matches)) => check(matches),
         Some(("migrate", matches)) => migrate(matches),
-        Some((name @ ("ctl" | "status" | "doctor" | "calls" | "trace"), matches)) => {
+        Some((name @ ("ctl" | "status" | "top" | "doctor" | "calls" | "trace"), matches)) => {
             let words = matches.get_many::<String>("words").unwrap_or_default();
             let verb = (name != "ctl").then(|| name.to_owned());
             let words = verb.into_iter().chain(words.cloned()).collect();
@@ -293,6 +294,10 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
     // command lines.
     let address = |name, variable| text(name).or_else(|| std::env::var(variable).ok());
     let to = address("to", "LEVERET_MIGRATE_TO");
+    let to = match BrokerUrl::of_environment().filter(|_| to.is_none()) {
+        Some(url) => Some(migration_address(&url.http()?)?),
+        None => to,
+    };
     let options = leveret_migrate::Options {
         from: address("from", "LEVERET_MIGRATE_FROM")
             .ok_or("the source is missing: --from, or the variable LEVERET_MIGRATE_FROM")?,
@@ -310,6 +315,15 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
         leveret_migrate::run_live(&options, matches.get_flag("finish"))
     } else {
         leveret_migrate::run(&options)
+    }
+}
+
+/// The address of `migrate` for the URL of an HTTP API.
+fn migration_address(api: &str) -> Result<String, String> {
+    // The address has the virtual host in its path.
+    match leveret_client::uri::Parts::parse(api) {
+        Ok(parts) if parts.path.len() <= 1 => Ok(format!("amqp+{api}")),
+        _ => Err("migrate cannot use an HTTP API below a path prefix".to_owned()),
     }
 }
 

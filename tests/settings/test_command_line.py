@@ -77,6 +77,11 @@ GUESSES = {
     "local-cluster stop 2": "leveret local-cluster kill",
     "ctl delete_policy p": "clear_policy",
     "ctl add user ann": "add_user",
+    "ctl delte_queue q": "delete_queue",
+    "clear_queue q": "leveret ctl purge_queue",
+    "read q": "leveret consume --peek",
+    "upgrade": "leveret ctl cluster_status",
+    "messages delet q": "delete",
     "ctl list-queue": "list_queues",
     "ctl list queues": "list_queues",
     "ctl backup": "leveret backup",
@@ -105,6 +110,30 @@ def test_guesses_lead_to_what_they_mean(binary, server, tmp_path):
         assert tips(binary, line) == [], line
     (tmp_path / "rabbitmqctl").symlink_to(os.path.abspath(binary))
     assert tips(tmp_path / "rabbitmqctl", "drain") == ["rabbitmq-upgrade drain"]
+
+
+def test_similar_word_is_not_taken_for_a_command_that_destroys(binary, tmp_path):
+    harmful = re.compile(r"\b(stop|reset|force_reset|shutdown|drain|(purge|delete|set|clear)_\w+|delete|move|kill|consume)\b")
+    (tmp_path / "rabbitmqctl").symlink_to(os.path.abspath(binary))
+    words = ["step", "atop", "rest", "preset", "shut", "train", "merge_queue", "undelete_queue", "get_cluster_name", "clear_vhost", "delete exchange x"]
+    lines = [[*program, *word.split()] for word in words for program in ([binary], [binary, "ctl"], [tmp_path / "rabbitmqctl"])]
+    lines += [[binary, *line.split()] for line in ("messages select q", "messages mode q", "local-cluster fill", "resume_all")]
+    for line in [*lines, [tmp_path / "rabbitmqctl", "top"]]:
+        errors = subprocess.run(line, capture_output=True, text=True, cwd=tmp_path, timeout=60, check=False).stderr
+        tips = re.findall(r"(?:id you mean|exists?:) (.*)", errors)
+        assert errors and not any(map(harmful.search, tips)), (line, tips)
+
+
+def test_help_names_what_a_command_removes_or_opens(run):
+    for verb, harm in {
+        "remove_classic_queue_mirroring_from_policies": "can lose replicas",
+        "enable_feature_flag": "rolled back",
+        "clear_topic_permissions": "every routing key",
+        "set_policy": "can drop messages",
+        "delete_vhost": "--dry-run shows the effect",
+    }.items():
+        text = " ".join(run("ctl", "help", verb).split())
+        assert harm in text and "no effect" not in text, verb
 
 
 def test_commands_of_ctl_work_without_that_word(run, server):

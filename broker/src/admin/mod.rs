@@ -17,6 +17,6 @@ pub(crate) use handlers::node_details;
 pub(crate) use handlers::upgrade::fixed_flags;
 pub(crate) use peers::register;
 pub(crate) use remote::stream_remote;
-pub(crate) use remote::{answer_remote, is_of_vhost, only_shows};
+pub(crate) use remote::{answer_message_tool, answer_remote, is_of_vhost, only_shows};
 pub(crate) use socket::bind_private_socket;
 pub use socket::{Control, CtlServer};

@@ -8,8 +8,9 @@ use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::long_output::write_reply;
 use leveret_ctl::protocol::{Failure, Reply, Request, exit};
 use leveret_node::Node;
+use leveret_node::messages::Caller;
 
-use super::handlers::Handled;
+use super::handlers::{Handled, messages};
 use super::long_lists::{LongReply, PART_BYTES};
 use super::{audit, dispatch};
 
@@ -28,6 +29,18 @@ pub(crate) fn is_of_vhost(verb: &str) -> bool {
 /// sender.
 pub(crate) fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
     dispatch::reply(node, run(node, request, transport))
+}
+
+/// Runs a request of `leveret messages` for a user who is no administrator. The tools check the
+/// user's permissions, write the audit trail, and reach the queue from any node.
+pub(crate) fn answer_message_tool(node: &Node, request: &Request, caller: Caller) -> Reply {
+    let result = dispatch::check_version(request)
+        .and_then(|()| super::readiness::check(node, request))
+        .and_then(|()| messages::run_as(caller, node, request));
+    dispatch::reply(
+        node,
+        result.map(|handled| (node.name().to_owned(), handled)),
+    )
 }
 
 fn encode(node: &Node, result: Result<(String, Handled), Failure>) -> io::Result<Vec<u8>> {

@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Operate",
         &[
-            "status", "doctor", "ctl", "calls", "trace", "config", "check",
+            "status", "top", "doctor", "ctl", "calls", "trace", "config", "check",
         ],
     ),
     ("Move data", &["messages", "backup", "restore", "migrate"]),
@@ -23,9 +23,11 @@ const EXAMPLES: &str = "Examples:
   leveret declare hello
   leveret publish hello 'Hello, world'
   leveret consume hello
+  leveret top
   leveret list_queues name messages
 
 The commands of `leveret ctl help`, such as `list_queues` and `cluster_status`, also work without `ctl`.
+Every command finds the broker by LEVERET_URL, such as amqp://user:password@host:5672/vhost.
 Use `leveret COMMAND --help` for the options and examples of a command.";
 
 /// Replaces clap's flat list of commands, for which it has no headings.
@@ -55,6 +57,18 @@ pub(super) fn grouped(command: Command) -> Command {
 /// Adds to a usage error the command that `words` probably stand for. clap's own suggestions know
 /// only the spelling of the commands at one level.
 pub(super) fn with_tip(mut error: Error, words: &[String]) -> Error {
+    if let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand).cloned()
+        && let Some(ContextValue::Strings(mut names)) =
+            error.remove(ContextKind::SuggestedSubcommand)
+    {
+        names.retain(|name| suggest::is_safe_guess(&typed, name));
+        if !names.is_empty() {
+            error.insert(
+                ContextKind::SuggestedSubcommand,
+                ContextValue::Strings(names),
+            );
+        }
+    }
     let is_suggested = |meant: &String| match error.get(ContextKind::SuggestedSubcommand) {
         Some(ContextValue::Strings(names)) => names.contains(meant),
         _ => false,

@@ -70,7 +70,7 @@ fn completable() -> Command {
             let about = command.get_about().cloned().unwrap_or_default();
             completion::with_verbs(Command::new("ctl").about(about))
         }
-        verb @ ("status" | "doctor" | "calls" | "trace") => {
+        verb @ ("status" | "top" | "doctor" | "calls" | "trace") => {
             let switches: Vec<Arg> = completion::switches(verb).collect();
             command.args(switches)
         }

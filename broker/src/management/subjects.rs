@@ -136,6 +136,21 @@ impl Commands for NodeSubjects {
         serde_json::to_value(crate::admin::answer_remote(&self.node, &request, "HTTP")).ok()
     }
 
+    fn run_message_tool(
+        &self,
+        request: &[u8],
+        user: &str,
+        tags: &[String],
+        identity: Option<&Arc<leveret_auth::Identity>>,
+    ) -> Option<serde_json::Value> {
+        let request = leveret_ctl::protocol::Request::parse(request)?;
+        let caller = Caller::user(user, tags, identity.cloned());
+        serde_json::to_value(crate::admin::answer_message_tool(
+            &self.node, &request, caller,
+        ))
+        .ok()
+    }
+
     fn stream(&self, request: &[u8]) -> Option<Box<dyn Iterator<Item = String> + Send>> {
         crate::admin::stream_remote(&self.node, request)
     }

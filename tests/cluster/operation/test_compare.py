@@ -82,7 +82,8 @@ def test_mirrors_are_compared_while_they_work(cluster, busy):
             seen[group["group"]] = index
     busy.stop()
     text = ctl(cluster.nodes[0], "check_mirrors")
-    assert "All mirrors are equal" in text and text.count("Group: ") == GROUPS
+    assert text == f"All mirrors are equal in {GROUPS} groups\n"
+    assert ctl(cluster.nodes[0], "check_mirrors", "--verbose").count("Group: ") == GROUPS
 
 
 def test_who_cannot_say_is_named(cluster):

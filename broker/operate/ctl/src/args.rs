@@ -96,7 +96,7 @@ const WITHOUT_EFFECT: &[Switch] = &[
 ];
 
 /// A parsed command line.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct Invocation {
     /// The command name: the first word that is not a switch.
     pub name: Option<String>,

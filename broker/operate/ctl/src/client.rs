@@ -10,7 +10,7 @@ use leveret_topology::{HashingAlgorithm, PasswordHash};
 use serde_json::json;
 
 use crate::args::{Invocation, parse};
-use crate::commands::{Property, describe};
+use crate::commands::{Property, describe, is_check};
 pub use crate::console::Console;
 use crate::console::{print, printable};
 use crate::files::{read_definitions, read_password};
@@ -19,12 +19,11 @@ use crate::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
 use crate::reply::show;
 use crate::timeouts::{await_startup, poll_until_ready, timeout};
 use crate::tools::Tool;
-use crate::transport::{NoReply, Target, URI_VARIABLE, has_explicit_target, send};
+use crate::transport::broker_url::BrokerUrl;
+use crate::transport::{NoReply, Target, node_of_environment, send};
 use crate::usage::{CommandLine, check, general_help, help, tip, unknown, usage_error, verb_help};
 use crate::{dry_run, eval, explain, offline, suggest, validate};
 
-/// The environment variable that names the target node.
-const NODE_VARIABLE: &str = "RABBITMQ_NODENAME";
 /// Switches that are never sent to the node, because they hold credentials or say where to find
 /// them.
 const CLIENT_ONLY_SWITCHES: &[&str] = &[
@@ -115,7 +114,8 @@ fn execute(
         }
         "force_boot" => {
             let text = "Nothing to force: a node never waits for the node that stopped last. \
-                If a majority of the cluster is permanently lost, use force_standalone_boot";
+                If a majority of the cluster is permanently lost, `force_standalone_boot --dry-run` \
+                says what a recovery on this node would lose";
             return print(console, &format!("{text}\n"));
         }
         _ => {}
@@ -127,11 +127,15 @@ fn execute(
         options: invocation.options.clone(),
     };
     if !request.flag("node")
-        && !has_explicit_target(invocation)
-        && std::env::var_os(URI_VARIABLE).is_none()
-        && let Ok(name) = std::env::var(NODE_VARIABLE)
+        && let Some(name) = node_of_environment(tool, invocation)
     {
         request.options.insert("node".to_owned(), name);
+    }
+    if let Some(vhost) = BrokerUrl::for_command(tool, invocation).and_then(|url| url.vhost())
+        && explain::takes_vhost(&request)
+        && !describe(verb.name).is(Property::CoversAllVhosts)
+    {
+        request.options.entry("vhost".to_owned()).or_insert(vhost);
     }
     if verb.takes_password(request.args.len()) {
         let password = read_password(&request, console)?;
@@ -166,7 +170,10 @@ fn execute(
     dry_run::rewrite(&mut request);
     let target = Target::of(tool, invocation)?;
     if matches!(target, Target::Http(_)) && describe(&request.verb).is(Property::SocketOnly) {
-        let text = format!("'{}' must be run on the node's host", verb.name);
+        let text = format!(
+            "'{}' must be run on the node's host. Select the node there with --data-dir",
+            verb.name
+        );
         return Err(Failure::new(exit::UNAVAILABLE, text));
     }
     for name in CLIENT_ONLY_SWITCHES {
@@ -188,6 +195,7 @@ fn execute(
         "wait" => return crate::wait::run(&target, &request, limit, console),
         "report" => return crate::report::run(&target, &request, console),
         "trace" => return crate::trace::run(&target, &request, format, console),
+        "top" => return crate::top::run(target, request, limit, invocation, format, console),
         "calls" if request.flag("watch") => {
             return crate::watch::run(&target, &request, limit, invocation, format, console);
         }
@@ -205,7 +213,13 @@ fn execute(
     let remark = remark.and_then(|(typed, reply)| explain::improve(reply, &typed, &target));
     let is_answered = reply.is_ok();
     let names_obstacle = reply.as_ref().is_ok_and(dry_run::names_obstacle);
-    let mut shown = show(&request, reply, invocation, format, console);
+    let has_passed = matches!(&reply, Ok(reply) if matches!(reply.result, Answer::Ok(_)));
+    let mut invocation = invocation.clone();
+    if is_for_person && has_passed && is_check(verb.name) {
+        // A check that passes prints one line, so it has no banner.
+        invocation.options.insert("quiet".into(), "true".into());
+    }
+    let mut shown = show(&request, reply, &invocation, format, console);
     if is_answered && request.verb == dry_run::COMMAND {
         shown = dry_run::conclude(shown, names_obstacle);
     }

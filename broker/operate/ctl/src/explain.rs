@@ -71,7 +71,7 @@ pub(crate) fn is_for_person(tool: Tool, invocation: &Invocation, format: Format)
 }
 
 /// Whether a command acts in the virtual host that `--vhost` names.
-fn takes_vhost(request: &Request) -> bool {
+pub(crate) fn takes_vhost(request: &Request) -> bool {
     let command = describe(&request.verb);
     let usage = command.verb.usage;
     usage.contains("--vhost <") || command.banner_template(request).contains("{vhost")

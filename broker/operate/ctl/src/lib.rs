@@ -35,7 +35,9 @@ pub mod environment;
 mod eval;
 mod explain;
 mod files;
+pub mod fixed_columns;
 pub mod format;
+mod interrupts;
 pub mod liveness;
 mod log_stream;
 pub mod long_output;
@@ -56,6 +58,7 @@ pub mod table_cell;
 pub mod thresholds;
 mod timeouts;
 mod tools;
+pub mod top;
 mod trace;
 mod transport;
 mod usage;
@@ -68,6 +71,7 @@ pub use offline::salt;
 pub use stream_options::SuperStreamOptions;
 pub use suggest::arguments::Declared;
 pub use tools::Tool;
+pub use transport::broker_url::BrokerUrl;
 pub use transport::{DATA_VARIABLE, local_cluster, short_socket_path};
 
 /// Whether `leveret NAME` runs the command `leveret ctl NAME`. The names of the plugin commands are

@@ -8,7 +8,8 @@ use crate::args::Invocation;
 use crate::protocol::{Answer, Failure, Output, Reply, Request};
 use crate::reply::no_reply_error;
 use crate::tools::Tool;
-use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
+use crate::transport::broker_url::BrokerUrl;
+use crate::transport::{Target, node_of_environment, send};
 
 /// The switches that locate the node, as in `leveret ctl`: name, value and help.
 const LOCATION: [(&str, &str, &str); 8] = [
@@ -31,13 +32,9 @@ const LOCATION: [(&str, &str, &str); 8] = [
     (
         "uri",
         "URI",
-        "A node's HTTP API: http[s]://[user[:password]@]host[:port]",
+        "A node's HTTP API: http[s]://[user[:password]@]host[:port] [default: found by LEVERET_URL]",
     ),
-    (
-        "username",
-        "NAME",
-        "The administrator, if the URI names none",
-    ),
+    ("username", "NAME", "The user, if the URI names none"),
     (
         "password-file",
         "FILE",
@@ -58,6 +55,8 @@ pub struct Remote {
     transport: Arc<Transport>,
     /// The node that runs the requests, if the target may be another one.
     node: Option<String>,
+    /// The virtual host of `LEVERET_URL`, if that has located the node.
+    pub(crate) vhost: Option<String>,
 }
 
 impl std::fmt::Debug for Remote {
@@ -74,6 +73,7 @@ impl Remote {
         Remote {
             transport: Arc::new(transport),
             node: None,
+            vhost: None,
         }
     }
 
@@ -87,16 +87,14 @@ impl Remote {
             options,
             ..Invocation::default()
         };
-        let is_located =
-            has_explicit_target(&invocation) || std::env::var_os(URI_VARIABLE).is_some();
-        let named = || std::env::var("RABBITMQ_NODENAME").ok();
         let node = invocation.option("node").map(str::to_owned);
         let target = Target::of(Tool::Leveret, &invocation)?;
         Ok(Remote {
             transport: Arc::new(move |request, limit| {
                 send(&target, &request, limit).map_err(|why| no_reply_error(&request, why))
             }),
-            node: node.or_else(|| named().filter(|_| !is_located)),
+            node: node.or_else(|| node_of_environment(Tool::Leveret, &invocation)),
+            vhost: BrokerUrl::for_command(Tool::Leveret, &invocation).and_then(|url| url.vhost()),
         })
     }
 

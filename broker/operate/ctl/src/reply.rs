@@ -14,7 +14,7 @@ use crate::format::{Format, Style, render};
 use crate::offline::check_plugins_exist;
 use crate::plugin_listing::list_offline;
 use crate::protocol::{Answer, Failure, Output, Reply, Request, exit};
-use crate::transport::{NoReply, SOCKET_VARIABLE, URI_VARIABLE, has_explicit_target};
+use crate::transport::{NoReply, SOCKET_VARIABLE, has_explicit_target};
 
 /// Prints the banner and the result in the chosen format, or returns the failure to report.
 pub(crate) fn show(
@@ -26,6 +26,13 @@ pub(crate) fn show(
 ) -> Result<(), Failure> {
     let reply = match reply {
         Ok(reply) => reply,
+        // The files of this host are not those of a remote node.
+        Err(NoReply::Unreachable(address, error)) if address.contains("://") => {
+            return Err(no_reply_error(
+                request,
+                NoReply::Unreachable(address, error),
+            ));
+        }
         // Like `rabbitmq-plugins`, these commands work without a running node.
         Err(NoReply::Unreachable(..)) if matches!(&*request.verb, "enable" | "set") => {
             check_plugins_exist(request)?;
@@ -35,9 +42,7 @@ pub(crate) fn show(
             return print(console, &change_offline(request, invocation)?);
         }
         Err(NoReply::Unreachable(..))
-            if request.verb == "list"
-                && !has_explicit_target(invocation)
-                && std::env::var_os(URI_VARIABLE).is_none() =>
+            if request.verb == "list" && !has_explicit_target(invocation) =>
         {
             list_offline(request)?
         }

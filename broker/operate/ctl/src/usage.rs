@@ -1,7 +1,7 @@
 //! Help texts, and the errors for a command line that does not match the command table.
 
 use crate::args::Invocation;
-use crate::commands::{Property, SECTIONS, describe};
+use crate::commands::{Command, Property, SECTIONS, describe};
 use crate::console::{Console, print};
 use crate::format::Format;
 use crate::protocol::{Failure, exit};
@@ -155,7 +155,7 @@ General options
    -n, --node <node>       node that runs the command; the local node forwards it [default: RABBITMQ_NODENAME]
    -q, --quiet             suppress informational messages
    -s, --silent            suppress informational messages and table headers
-   -p, --vhost <vhost>     virtual host, for commands that apply to one [default: /]
+   -p, --vhost <vhost>     virtual host, for commands that apply to one [default: that of LEVERET_URL, or /]
    -t, --timeout <n>       timeout in seconds
        --formatter <name>  table, pretty_table, csv or json
        --no-table-headers  suppress table headers
@@ -163,6 +163,7 @@ General options
                            [default: LEVERET_DATA_DIR; ./leveret-data or ./leveret-cluster for leveret ctl; /var/lib/leveret]
        --socket <path>     control socket of the node [default: LEVERET_CTL_SOCKET, or ctl.sock in the data directory]
        --uri <address>     HTTP API of a remote node: http[s]://[user[:password]@]host[:port] [default: LEVERET_CTL_URI]
+                           Without any of these three, leveret finds the broker by LEVERET_URL, an AMQP or HTTP URL
        --username <name>   user for --uri, if the address has none
        --password-file <f> file with the password for --uri [default: the value of LEVERET_CTL_PASSWORD]
        --cacert <file>     trusted CA certificates in PEM format [default: LEVERET_CTL_CACERT, or the system's]
@@ -175,11 +176,49 @@ General options
     if !examples.is_empty() {
         examples.insert_str(0, "\nExamples\n\n");
     }
+    let command = describe(verb.name);
+    let (caution, columns) = (caution(command), columns(command));
     format!(
-        "{}\n\n{}\n{examples}{OPTIONS}",
+        "{}\n\n{}\n{caution}{columns}{examples}{OPTIONS}",
         usage(tool, verb),
         verb.about
     )
+}
+
+/// The section of a command's help on what it can remove or open.
+fn caution(command: &Command) -> String {
+    if command.caution.is_empty() {
+        return String::new();
+    }
+    let mut switches = command.verb.switches.iter();
+    let preview = (switches.any(|switch| switch.name == "dry-run"))
+        .then_some(" --dry-run shows the effect, and changes nothing.");
+    let text = format!("{}{}", command.caution, preview.unwrap_or_default());
+    section("Caution", &text)
+}
+
+/// The section of a listing's help that names its columns.
+fn columns(command: &Command) -> String {
+    match command.columns {
+        Some((all, default)) => {
+            let title = format!("Columns [default: {}]", default.join(" "));
+            section(&title, &all.join(", "))
+        }
+        None if command.fixed_columns.is_empty() => String::new(),
+        None => section("Columns", &command.fixed_columns.join(", ")),
+    }
+}
+
+/// A title, and below it a text in indented lines of at most 100 columns.
+fn section(title: &str, text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < 100 => line.extend([" ", word]),
+            _ => lines.push(format!("   {word}")),
+        }
+    }
+    format!("\n{title}\n\n{}\n", lines.join("\n"))
 }
 
 pub(crate) fn help(

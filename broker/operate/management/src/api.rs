@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_bytes::GroupId;
+use leveret_bytes::{GroupId, QueueId};
 use leveret_config::Config;
 use leveret_net::WorkTracker;
 use leveret_stats::{INTERVAL_MS, QueueParts, QueueSelection, ReportsByQueue};
 use leveret_topology::Compatibility;
 use parking_lot::{Mutex, MutexGuard};
+use rustc_hash::FxHashMap;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::rates::{Past, Samples};
+use crate::queue_figures::SampledFigures;
+use crate::rates::{Past, QueueLoad, Samples};
 use crate::shares::{Permits, Seats};
 use crate::subjects::{
     Calls, Cluster, Commands, Connections, Links, LocalNode, Messages, Metadata, Queues, Streams,
@@ -149,6 +151,24 @@ impl Api {
     /// The cluster's state at the sampling `age_ms` before the latest one.
     pub fn past(&self, age_ms: u64) -> Past {
         self.samples().past(age_ms)
+    }
+
+    /// The current length and the latest rates of each queue that is not idle. The leaders report
+    /// only the queues that have changed since the last sampling. Blocks.
+    pub fn queue_loads(&self) -> FxHashMap<QueueId, QueueLoad> {
+        let samples = self.samples();
+        let (mut loads, cursors) = (samples.loads(), samples.cursors());
+        drop(samples);
+        let changed = self.queues.changes(cursors).into_values();
+        for (id, figures) in changed.flat_map(|group| group.queues) {
+            if let Some(SampledFigures(_, ready, unacked)) = figures
+                && (ready + unacked > 0 || loads.contains_key(&id))
+            {
+                let load = loads.entry(id).or_default();
+                (load.ready, load.unacked) = (ready, unacked);
+            }
+        }
+        loads
     }
 
     /// Samples the statistics once. The samples are not locked together with the topology.

@@ -216,6 +216,17 @@ impl QueueSample {
     }
 }
 
+/// A queue's length and rates.
+#[derive(Debug, Default, Clone, Copy, PartialEq)]
+pub struct QueueLoad {
+    /// Messages ready for delivery.
+    pub ready: u64,
+    /// Messages delivered and not acknowledged.
+    pub unacked: u64,
+    /// The publishes, deliveries and acks per second between the last two samplings.
+    pub rates: [f64; 3],
+}
+
 /// The cluster at an earlier sampling.
 #[derive(Debug, Default)]
 pub struct Past {
@@ -340,6 +351,11 @@ impl Samples {
     /// A queue's samples.
     pub fn queue(&mut self, id: QueueId) -> Option<&Messages> {
         self.queues.current(id)
+    }
+
+    /// The load of each queue that had messages or traffic at the last sampling.
+    pub(crate) fn loads(&self) -> FxHashMap<QueueId, QueueLoad> {
+        self.queues.loads()
     }
 
     /// A queue's last reported values, and the time of that report.

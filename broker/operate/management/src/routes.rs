@@ -119,7 +119,7 @@ routes! {
         get(Monitor, federation::get, "A federation link"),
         delete(Policies, federation::restart, "Restarts a federation link"),
     ],
-    "/ctl" => [post(Monitor, ctl::run, "A verb of the command line, for `leveret ctl --uri`")],
+    "/ctl" => [post(Any, ctl::run, "A command of the CLI. Any user may run `top` and the message tools, a monitoring user reads, and all else needs an administrator")],
     "/rebalance/queues" => [post(Admin, cluster::rebalance, "Spreads leaders evenly over the nodes at once")],
     "/auth" => [get(Any, cluster::auth, "How to log in")],
     "/auth/backends" => [get(Monitor, crate::external::backends, "The external authentication backends of the node that answers, and their latest failure")],

@@ -107,6 +107,14 @@ pub trait Commands: Send + Sync {
     /// Runs a CLI command and returns once it is durable. Request and reply use the control
     /// socket's format. Returns `None` for a malformed request.
     fn run(&self, request: &[u8]) -> Option<Value>;
+    /// Like [`Self::run`] for a request of `leveret messages`, with the permissions of a user.
+    fn run_message_tool(
+        &self,
+        request: &[u8],
+        user: &str,
+        tags: &[String],
+        identity: Option<&Arc<leveret_auth::Identity>>,
+    ) -> Option<Value>;
     /// Like [`Self::run`], with the reply's JSON in pieces, which takes far less memory.
     fn stream(&self, request: &[u8]) -> Option<Box<dyn Iterator<Item = String> + Send>>;
 }

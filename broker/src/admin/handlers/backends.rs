@@ -5,7 +5,7 @@ use leveret_node::Node;
 use serde_json::json;
 
 pub fn list(node: &Node) -> super::Result {
-    let columns = ["name", "allowed", "refused", "failed", "failure"].map(str::to_owned);
+    let columns = leveret_ctl::fixed_columns::AUTH_BACKENDS.map(str::to_owned);
     let (columns, mut rows) = (columns.into(), Vec::new());
     for report in node
         .rules()

@@ -69,6 +69,8 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "list_global_parameters" => parameters::list_global,
         "set_cluster_name" => parameters::set_cluster_name,
         "list_queues" => listing::queues,
+        "top" => top::show,
+        "ports" => |node, _| Ok(Output::Value(node.base().ports()).into()),
         "list_deduplication" => queues::deduplication,
         "queue_activity" => super::activity::show,
         "list_keys" => message_keys::list,

@@ -103,9 +103,13 @@ fn answer(node: &Node, request: &Request, report: &MirrorReport) -> Result {
         let text = format!("These queues have fewer replicas than they ask for. {advice}:{names}");
         return Err(Failure::new(code, text).with_value(value));
     }
-    let mut text = format!("All mirrors are equal\n\n{}\n", lines(Verdict::Equal));
+    let mut text = format!("All mirrors are equal in {} groups", groups.len());
     let needed = report.needed_nodes.iter();
-    text.extend(needed.map(|(name, reason)| format!("Do not stop {name}: {reason}\n")));
+    text.extend(needed.map(|(name, reason)| format!(". Do not stop {name}: {reason}")));
+    text.push('\n');
+    if request.flag("verbose") {
+        text += &format!("{}\n", lines(Verdict::Equal));
+    }
     let mut value = value("ok");
     value["unsafe_to_stop"] = json!(report.needed_nodes);
     Ok(Output::Report { text, value }.into())

@@ -38,15 +38,16 @@ pub fn check(node: &Node, request: &Request) -> Result {
         let nodes = node.admin().overview().nodes().into_iter();
         let mut unchecked = Vec::from_iter(nodes.map(|status| status.name));
         unchecked.retain(|name| reports.iter().all(|report| report.node != *name));
-        let mut text = "No node reports lost or unreadable data\n".to_owned();
+        let mut text = "No node reports lost or unreadable data".to_owned();
         let mut value = json!({"result": "ok"});
         if !unchecked.is_empty() {
             text += &format!(
-                "Not checked, for lack of an answer: {}\n",
+                ". Not checked, for lack of an answer: {}",
                 unchecked.join(", ")
             );
             value["unchecked_nodes"] = json!(unchecked);
         }
+        text.push('\n');
         return Ok(Output::Report { text, value }.into());
     }
     let value = json!({"result": "error", "nodes": reports});

@@ -1,15 +1,11 @@
 //! `list_events`: the cluster's audit trail.
 
 use leveret_audit::{Entry, Query};
+use leveret_ctl::fixed_columns::EVENTS as COLUMNS;
 use leveret_ctl::protocol::{Failure, Request, exit};
 use leveret_node::Node;
 
 use super::{Result, rows};
-
-const COLUMNS: [&str; 11] = [
-    "time", "node", "user", "via", "source", "action", "vhost", "object", "details", "result",
-    "reason",
-];
 
 pub(super) fn list(node: &Node, request: &Request) -> Result {
     let query = Query::parse(|name| request.option(name));

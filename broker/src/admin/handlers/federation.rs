@@ -1,5 +1,6 @@
 //! Federation commands, with the fields and the wording of RabbitMQ's plugin.
 
+use leveret_ctl::fixed_columns::FEDERATION_LINKS as COLUMNS;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::plain_time;
 use leveret_node::Node;
@@ -7,9 +8,6 @@ use leveret_stats::{LinkReport, LinkState};
 use serde_json::Value;
 
 use super::{Result, arg, rows};
-
-const COLUMNS: &str = "id vhost type exchange queue upstream upstream_exchange upstream_queue uri \
-                       status error last_changed node";
 
 /// `federation_status`: lists the links of all nodes. RabbitMQ lists those of one node.
 pub fn status(node: &Node, request: &Request) -> Result {
@@ -28,8 +26,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
         let cells = cells.chain(status).chain([link.node]);
         cells.map(Value::String).collect()
     };
-    let columns: Vec<&str> = COLUMNS.split(' ').collect();
-    rows(&columns, links.into_iter().map(row).collect())
+    rows(&COLUMNS, links.into_iter().map(row).collect())
 }
 
 pub fn restart(node: &Node, request: &Request) -> Result {

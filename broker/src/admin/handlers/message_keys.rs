@@ -1,21 +1,12 @@
 //! `list_keys QUEUE`: the blocked and the largest message keys of a queue.
 
+use leveret_ctl::fixed_columns::MESSAGE_KEYS as COLUMNS;
 use leveret_ctl::format::{Format, Style, escaped, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use serde_json::{Value, json};
 
 use super::{Result, messages};
-
-const COLUMNS: [&str; 7] = [
-    "key",
-    "state",
-    "ready",
-    "unsettled",
-    "requeues",
-    "held_seconds",
-    "holders",
-];
 
 pub fn list(node: &Node, request: &Request) -> Result {
     let limit = request

@@ -9,12 +9,20 @@ use leveret_node::messages::{Caller, Messages};
 use super::{Result, arg};
 
 pub fn run(node: &Node, request: &Request) -> Result {
+    run_as(Caller::operator(), node, request)
+}
+
+/// Like [`run`], with the permissions of `caller`.
+pub fn run_as(caller: Caller, node: &Node, request: &Request) -> Result {
     let operation = arg(request, 1)?;
     if request.verb == "messages_read" && !Messages::is_query(operation) {
         return Err(Failure::new(exit::USAGE, "the operation is not read-only"));
     }
     let data = request.option("data").unwrap_or_default();
-    let (text, value) = (String::new(), call(node, request, operation, data)?);
+    let (text, value) = (
+        String::new(),
+        call_as(caller, node, request, operation, data)?,
+    );
     Ok(Output::Report { text, value }.into())
 }
 
@@ -25,12 +33,18 @@ pub(super) fn call(
     operation: &str,
     data: &str,
 ) -> Result<serde_json::Value> {
+    call_as(Caller::operator(), node, request, operation, data)
+}
+
+fn call_as(
+    caller: Caller,
+    node: &Node,
+    request: &Request,
+    operation: &str,
+    data: &str,
+) -> Result<serde_json::Value> {
     let queue = (request.vhost(), arg(request, 0)?);
-    let caller = if request.flag("attending") {
-        Caller::attending_operator()
-    } else {
-        Caller::operator()
-    };
+    let caller = caller.attending(request.flag("attending"));
     node.messages()
         .run(&caller, queue, operation, data.as_bytes())
         .map_err(|refusal| {

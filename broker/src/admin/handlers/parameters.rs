@@ -57,7 +57,7 @@ pub fn list(node: &Node, request: &Request) -> Result {
     let all = parameters_of(vhost).map(|(component, name, value)| {
         vec![json!(component), json!(name), json!(shown(request, value))]
     });
-    rows(&["component", "name", "value"], all.collect())
+    rows(&leveret_ctl::fixed_columns::PARAMETERS, all.collect())
 }
 
 pub fn set_global(node: &Node, request: &Request) -> Result {
@@ -72,7 +72,10 @@ pub fn list_global(node: &Node, request: &Request) -> Result {
     let id = node.admin().overview().cluster_id();
     let all = operations(node).global_parameters(id).into_iter();
     let all = all.map(|(name, value)| vec![json!(name), json!(shown(request, value))]);
-    rows(&["name", "value"], all.collect())
+    rows(
+        &leveret_ctl::fixed_columns::GLOBAL_PARAMETERS,
+        all.collect(),
+    )
 }
 
 pub fn set_cluster_name(node: &Node, request: &Request) -> Result {

@@ -100,15 +100,6 @@ pub fn list_old_clients(node: &Node, request: &Request) -> Result {
             json!(client.client_name.unwrap_or_default()),
         ]
     };
-    let columns = [
-        "user",
-        "password",
-        "node",
-        "protocol",
-        "peer_host",
-        "seconds_since_login",
-        "connection",
-        "client_name",
-    ];
+    let columns = leveret_ctl::fixed_columns::OLD_PASSWORD_CLIENTS;
     rows(&columns, clients.into_iter().map(row).collect())
 }

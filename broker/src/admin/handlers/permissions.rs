@@ -1,5 +1,8 @@
 //! Permissions and topic permissions.
 
+use leveret_ctl::fixed_columns::{
+    PERMISSIONS, TOPIC_PERMISSIONS, USER_PERMISSIONS, USER_TOPIC_PERMISSIONS,
+};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{OperationError, PermissionKind, PermissionsHandle};
 use leveret_node::Node;
@@ -80,18 +83,30 @@ pub fn clear_topic(node: &Node, request: &Request) -> Result {
 
 pub fn list(node: &Node, request: &Request, kind: PermissionKind) -> Result {
     let items = operations(node).list_permissions(kind, None, Some(request.vhost()));
-    table("user", kind, &items.map_err(worded)?)
+    table(
+        [PERMISSIONS, TOPIC_PERMISSIONS],
+        kind,
+        &items.map_err(worded)?,
+    )
 }
 
 pub fn list_of_user(node: &Node, request: &Request, kind: PermissionKind) -> Result {
     let items = operations(node).list_permissions(kind, Some(arg(request, 0)?), None);
-    table("vhost", kind, &items.map_err(as_term)?)
+    table(
+        [USER_PERMISSIONS, USER_TOPIC_PERMISSIONS],
+        kind,
+        &items.map_err(as_term)?,
+    )
 }
 
-fn table(first_column: &str, kind: PermissionKind, items: &[Value]) -> Result {
+fn table(
+    [of_resources, of_topics]: [[&str; 4]; 2],
+    kind: PermissionKind,
+    items: &[Value],
+) -> Result {
     let columns = match kind {
-        PermissionKind::Resource => [first_column, "configure", "write", "read"],
-        PermissionKind::Topic => [first_column, "exchange", "write", "read"],
+        PermissionKind::Resource => of_resources,
+        PermissionKind::Topic => of_topics,
     };
     let row = |item: &Value| Vec::from(columns.map(|column| item[column].clone()));
     rows(&columns, items.iter().map(row).collect())

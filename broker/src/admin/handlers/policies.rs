@@ -1,5 +1,6 @@
 //! Policies and operator policies.
 
+use leveret_ctl::fixed_columns::POLICIES as COLUMNS;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::policies_of;
 use leveret_node::Node;
@@ -68,15 +69,6 @@ pub fn clear(node: &Node, request: &Request, operator: bool) -> Result {
         changed(vhost.clear_policy(arg(request, 0)?, operator))
     })
 }
-
-const COLUMNS: [&str; 6] = [
-    "vhost",
-    "name",
-    "pattern",
-    "apply-to",
-    "definition",
-    "priority",
-];
 
 fn row(vhost: &VHost, policy: &Policy) -> Vec<Value> {
     vec![

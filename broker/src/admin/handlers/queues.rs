@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_ctl::fixed_columns::DEDUPLICATION as COLUMNS;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::AdminError;
@@ -12,7 +13,6 @@ use super::{Result, arg, expect_vhost, failure, rows};
 
 /// `list_deduplication`: one row for each set of keys.
 pub fn deduplication(node: &Node, request: &Request) -> Result {
-    const COLUMNS: [&str; 6] = ["queue", "by", "exchange", "keys", "duplicates", "evicted"];
     expect_vhost(&node.topology(), request.vhost())?;
     let sets = node
         .queue_reports()

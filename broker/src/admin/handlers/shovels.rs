@@ -1,5 +1,6 @@
 //! Shovel commands, in the wording of RabbitMQ's shovel plugin.
 
+use leveret_ctl::fixed_columns::SHOVELS as COLUMNS;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::OperationError;
 use leveret_node::Node;
@@ -9,18 +10,6 @@ use super::operations::{changed, operations};
 use super::{Result, arg, rows};
 use crate::shovels::COMPONENT;
 use crate::status::query;
-
-const COLUMNS: &[&str] = &[
-    "name",
-    "vhost",
-    "type",
-    "state",
-    "source",
-    "destination",
-    "termination_reason",
-    "last_changed",
-    "node",
-];
 
 /// `shovel_status`: lists the shovels of all nodes. RabbitMQ lists those of one node.
 pub fn status(node: &Node) -> Result {
@@ -47,7 +36,7 @@ pub fn status(node: &Node) -> Result {
             json!(shovel.node),
         ]
     };
-    rows(COLUMNS, all.into_iter().map(row).collect())
+    rows(&COLUMNS, all.into_iter().map(row).collect())
 }
 
 fn not_found(node: &Node, vhost: &str) -> Failure {

@@ -52,7 +52,7 @@ fn tracked(node: &Node, request: &Request, writer: &str) -> Result<Vec<Vec<Value
 
 pub fn list_tracking(node: &Node, request: &Request) -> Result {
     rows(
-        &["type", "name", "tracking_value"],
+        &leveret_ctl::fixed_columns::STREAM_TRACKING,
         tracked(node, request, "writer")?,
     )
 }

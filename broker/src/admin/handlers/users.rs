@@ -53,7 +53,7 @@ pub fn list(node: &Node) -> Result {
     let topology = node.topology();
     let users = topology.users();
     let users = users.map(|user| vec![json!(user.name), json!(user.tags)]);
-    rows(&["user", "tags"], users.collect())
+    rows(&leveret_ctl::fixed_columns::USERS, users.collect())
 }
 
 /// `set_user_limits`: merges the new limits into the existing ones.
@@ -84,7 +84,7 @@ pub fn list_limits(node: &Node, request: &Request) -> Result {
             let limits = named_limits(user.limits);
             (!limits.is_empty()).then(|| vec![json!(user.name), json!(text(limits))])
         });
-        return rows(&["user", "limits"], limited.collect());
+        return rows(&leveret_ctl::fixed_columns::USER_LIMITS, limited.collect());
     }
     let user = operations(node).user(request.option("user").unwrap_or("guest"));
     Ok(Output::Message(text(user.map_err(as_term)?.limits)).into())
@@ -98,12 +98,7 @@ pub fn attempts(node: &Node, request: &Request) -> Result {
     } else {
         &[]
     };
-    let numbers = [
-        "protocol",
-        "auth_attempts",
-        "auth_attempts_failed",
-        "auth_attempts_succeeded",
-    ];
+    let numbers = leveret_ctl::fixed_columns::AUTH_ATTEMPTS;
     let columns: Vec<String> = source
         .iter()
         .chain(&numbers)

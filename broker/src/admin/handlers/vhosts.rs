@@ -90,11 +90,11 @@ pub fn list_limits(node: &Node, request: &Request) -> Result {
     if request.flag("global") {
         let limited = topology.vhosts().filter(|vhost| !vhost.limits().is_empty());
         let limited = limited.map(|vhost| vec![json!(vhost.name()), json!(limits(vhost))]);
-        return rows(&["vhost", "limits"], limited.collect());
+        return rows(&leveret_ctl::fixed_columns::VHOST_LIMITS, limited.collect());
     }
     let vhost = expect_vhost(&topology, request.vhost())?;
     if vhost.limits().is_empty() {
-        rows(&["vhost", "limits"], Vec::new())
+        rows(&leveret_ctl::fixed_columns::VHOST_LIMITS, Vec::new())
     } else {
         Ok(Output::Value(limits(vhost)).into())
     }

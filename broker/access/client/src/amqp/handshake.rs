@@ -274,7 +274,7 @@ impl Client {
         };
         self.put_on(0, open);
         match self.answer().await? {
-            Method::ConnectionOpenOk(_) => {}
+            Method::ConnectionOpenOk(ok) => self.known_hosts = ok.known_hosts,
             other => return Err(unexpected(&other)),
         }
         (self.heartbeat_interval, self.silence_max) = (heartbeat_interval, heartbeat_interval * 4);

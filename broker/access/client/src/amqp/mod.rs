@@ -189,6 +189,7 @@ pub struct Client {
     returned: Option<(BasicReturn, Content)>,
     consumer_tag: ShortStr,
     cluster_name: Option<String>,
+    known_hosts: ShortStr,
     /// The peer is the broker of this process, which sends and takes originals.
     carries_originals: bool,
     /// Any Leveret may send originals. The caller must check them before it stores them.
@@ -238,6 +239,7 @@ impl Client {
             returned: None,
             consumer_tag: ShortStr::default(),
             cluster_name: None,
+            known_hosts: ShortStr::default(),
             carries_originals: false,
             asks_for_originals: false,
             amqp10: None,
@@ -247,6 +249,11 @@ impl Client {
     /// The `cluster_name` in the peer's server properties.
     pub fn cluster_name(&self) -> Option<&str> {
         self.cluster_name.as_deref()
+    }
+
+    /// The reserved field of `connection.open-ok`, in which Leveret names its ports to the CLI.
+    pub fn known_hosts(&self) -> &ShortStr {
+        &self.known_hosts
     }
 
     /// Whether the peer is Leveret 0.3.0 or later, which keeps the route of a migrated message and

@@ -13,7 +13,6 @@ pub(crate) mod dry_run;
 mod error;
 mod groups;
 mod leaders;
-mod listeners;
 mod membership;
 pub(crate) mod moves;
 pub(crate) mod old_passwords;
@@ -38,12 +37,12 @@ use crate::membership::moves::QueueMover;
 use crate::replicas::mode::{MemberPart, Mode};
 use crate::{AdminGuard, AdminLock, Base, MetadataLog, Queues};
 
+pub use crate::base::listeners::ListenerAddresses;
 pub use crate::replicas::mirror_check::{GroupCheck, ReplicaCheck, Verdict};
 pub use accounts::Accounts;
 pub use audit::ClusterAudit;
 pub use error::AdminError;
 pub use groups::{GroupStatus, ReplicaRole, ReplicaStatus};
-pub use listeners::ListenerAddresses;
 pub use membership::OnLoss;
 pub use overview::{NodeStatus, Overview, StopRisk};
 pub use peers::Peers;
@@ -68,7 +67,6 @@ pub struct Admin {
     peers: Arc<Peers>,
     accounts: Accounts,
     audit: Arc<ClusterAudit>,
-    addresses: ListenerAddresses,
     sample_resets: AtomicU64,
 }
 
@@ -91,7 +89,6 @@ impl Admin {
             overview: Overview::new(base.clone(), mode.clone(), queues.clone()),
             accounts: Accounts::new(base.clone(), queues.clone(), peers.clone()),
             audit: Arc::new(ClusterAudit::new(base.clone(), peers.clone())),
-            addresses: ListenerAddresses::default(),
             sample_resets: AtomicU64::new(0),
             base,
             queues,
@@ -129,7 +126,7 @@ impl Admin {
 
     /// The addresses of the server's listeners.
     pub fn addresses(&self) -> &ListenerAddresses {
-        &self.addresses
+        &self.base.addresses
     }
 
     /// Counts the requests to discard the samples from which the API computes rates.

@@ -12,6 +12,7 @@ pub(crate) mod clock;
 pub(crate) mod cluster_config;
 pub mod data_dir;
 pub mod event_backlog;
+pub(crate) mod listeners;
 pub(crate) mod long_work;
 pub mod panic_scope;
 pub(crate) mod random;

@@ -20,6 +20,7 @@ use crate::base::alarms::Blocker;
 use crate::base::call_views::CallViews;
 use crate::base::clock::Clock;
 use crate::base::event_backlog::Events;
+use crate::base::listeners::ListenerAddresses;
 use crate::base::long_work::LongWork;
 use crate::base::scheduler::Scheduler;
 use crate::base::topology::SharedTopology;
@@ -60,6 +61,7 @@ pub struct Base {
     pub(crate) long_work: LongWork,
     /// Whether any queue has had the rules of RabbitMQ 4.3 since the node started.
     pub(crate) has_seen_rabbitmq_43_queue: AtomicBool,
+    pub(crate) addresses: ListenerAddresses,
     /// The bound addresses of the inter-node listener.
     pub(crate) inter_node_addresses: parking_lot::Mutex<Vec<std::net::SocketAddr>>,
     /// Notified when a group's next timer moves earlier.
@@ -88,6 +90,30 @@ impl HasDataVersion for Base {
 }
 
 impl Base {
+    /// The ports of AMQP and of the HTTP API, by which the CLI finds one from the URL of the other.
+    /// Each is a word such as `amqp:5672` or `https:15671/prefix`.
+    pub fn ports(&self) -> String {
+        let prefix = self.config.management.path.trim_matches('/');
+        let amqp = self
+            .addresses
+            .listeners()
+            .into_iter()
+            .map(|(address, is_tls)| {
+                format!(
+                    "{}:{}",
+                    if is_tls { "amqps" } else { "amqp" },
+                    address.port()
+                )
+            });
+        let http = self.addresses.http_listeners().into_iter();
+        let http = http
+            .filter(|(_, protocol)| matches!(protocol.as_str(), "http" | "https"))
+            .map(|(address, scheme)| format!("{scheme}:{}/{prefix}", address.port()));
+        let mut words = Vec::from_iter(amqp.chain(http));
+        words.dedup();
+        words.join(" ")
+    }
+
     /// The addresses on which other nodes can reach this one.
     pub fn inter_node_addresses(&self) -> Vec<std::net::SocketAddr> {
         self.inter_node_addresses.lock().clone()

@@ -299,6 +299,11 @@ impl ClientSession {
         self.base.cluster_name()
     }
 
+    /// The ports of the node's listeners; see [`Base::ports`](crate::Base::ports).
+    pub fn ports(&self) -> String {
+        self.base.ports()
+    }
+
     /// The RabbitMQ version that the node reports to the client.
     pub fn rabbitmq_version(&self) -> &'static str {
         self.base.rabbitmq_version()

@@ -186,6 +186,7 @@ pub(super) fn open(
     let peers = Arc::<Mode>::downgrade(&mode);
     let base = Arc::new(Base {
         long_work: LongWork::new(crate::base::scaling::worker_threads(&config)),
+        addresses: Default::default(),
         inter_node_addresses: Default::default(),
         audit: leveret_audit::Trail::open(&name, &config.node.data_dir),
         blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness, peers),

@@ -5,6 +5,7 @@ use super::description::{ANY, Command, command};
 use crate::args::{PROTECTION, Switch, flag, text};
 use crate::columns;
 use crate::dry_run::DRY_RUN;
+use crate::fixed_columns;
 use crate::tools::Tool::{Ctl, Diagnostics};
 
 const VHOST_SWITCHES: &[Switch] = &[
@@ -20,7 +21,8 @@ pub(super) const USERS: &[Command] = &[
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly])
         .banner("Listing users ...")
-        .examples(&["--formatter json"]),
+        .examples(&["--formatter json"])
+        .fixed_columns(&fixed_columns::USERS),
     command("add_user")
         .about("Creates a new user, without permissions for any virtual host")
         .usage("<username> <password> [--pre-hashed-password]")
@@ -35,7 +37,8 @@ pub(super) const USERS: &[Command] = &[
         .args(1, 1)
         .properties(&[JsonErrors])
         .banner("Deleting user \"{0}\" ...")
-        .examples(&["nova"]),
+        .examples(&["nova"])
+        .caution("Its permissions are deleted too, and its connections are closed."),
     command("change_password")
         .about("Changes the password of a user")
         .usage("<username> <password> [--keep-old]")
@@ -50,7 +53,8 @@ pub(super) const USERS: &[Command] = &[
         .args(0, 1)
         .properties(&[ReadOnly])
         .banner("Listing clients with an old password ...")
-        .examples(&["nova"]),
+        .examples(&["nova"])
+        .fixed_columns(&fixed_columns::OLD_PASSWORD_CLIENTS),
     command("clear_old_password")
         .about("Ends the password that change_password --keep-old has kept")
         .usage("<username>")
@@ -81,7 +85,8 @@ pub(super) const USERS: &[Command] = &[
         .args(1, ANY)
         .properties(&[JsonErrors])
         .banner("Setting tags for user \"{0}\" to [{1..}] ...")
-        .examples(&["admin administrator"]),
+        .examples(&["admin administrator"])
+        .caution("It replaces all tags of the user. Without a tag, it removes them."),
     command("list_user_limits")
         .about("Displays limits of users")
         .usage("[--user <username>] [--global]")
@@ -94,7 +99,8 @@ pub(super) const USERS: &[Command] = &[
             } else {
                 "Listing limits for user \"{user=guest}\" ..."
             }
-        }),
+        })
+        .fixed_columns(&fixed_columns::USER_LIMITS),
     command("set_user_limits")
         .about("Sets limits of a user")
         .usage("<username> <definition>")
@@ -118,7 +124,8 @@ pub(super) const USERS: &[Command] = &[
         .switches(&[flag("by-source")])
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring])
-        .banner("Listing authentication attempts for node \"{node}\" ..."),
+        .banner("Listing authentication attempts for node \"{node}\" ...")
+        .fixed_columns(&fixed_columns::AUTH_ATTEMPTS),
     command("reset_node_auth_attempt_metrics")
         .about("Resets the node's login counts")
         .tools(&[Diagnostics])
@@ -130,7 +137,8 @@ pub(super) const USERS: &[Command] = &[
         )
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring])
-        .banner("Listing authentication backends ..."),
+        .banner("Listing authentication backends ...")
+        .fixed_columns(&fixed_columns::AUTH_BACKENDS),
     command("clear_auth_backend_cache")
         .about("Empties the cache of logins and rechecks permissions on all nodes that answer")
         .properties(&[ClusterWide])
@@ -144,7 +152,8 @@ pub(super) const PERMISSIONS: &[Command] = &[
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly, OfVhost])
         .banner("Listing permissions for vhost \"{vhost}\" ...")
-        .examples(&["-p nova"]),
+        .examples(&["-p nova"])
+        .fixed_columns(&fixed_columns::PERMISSIONS),
     command("list_user_permissions")
         .about("Lists permissions of a user in all virtual hosts")
         .usage("[--no-table-headers] <username> [--timeout <timeout>]")
@@ -152,7 +161,8 @@ pub(super) const PERMISSIONS: &[Command] = &[
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly])
         .banner("Listing permissions for user \"{0}\" ...")
-        .examples(&["nova"]),
+        .examples(&["nova"])
+        .fixed_columns(&fixed_columns::USER_PERMISSIONS),
     command("set_permissions")
         .about("Sets the permissions of a user in a virtual host")
         .usage("[--vhost <vhost>] <username> <conf> <write> <read>")
@@ -178,14 +188,16 @@ pub(super) const PERMISSIONS: &[Command] = &[
         .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly, OfVhost])
-        .banner("Listing topic permissions for vhost \"{vhost}\" ..."),
+        .banner("Listing topic permissions for vhost \"{vhost}\" ...")
+        .fixed_columns(&fixed_columns::TOPIC_PERMISSIONS),
     command("list_user_topic_permissions")
         .about("Lists topic permissions of a user")
         .usage("[--no-table-headers] <username> [--timeout <timeout>]")
         .args(1, 1)
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly, NoHeaders])
-        .banner("Listing topic permissions for user \"{0}\" ..."),
+        .banner("Listing topic permissions for user \"{0}\" ...")
+        .fixed_columns(&fixed_columns::USER_TOPIC_PERMISSIONS),
     command("set_topic_permissions")
         .about("Sets the topic permissions of a user for an exchange")
         .usage("[--vhost <vhost>] <username> <exchange> <write> <read>")
@@ -204,7 +216,8 @@ pub(super) const PERMISSIONS: &[Command] = &[
             } else {
                 "Clearing topic permissions for user \"{0}\" in vhost \"{vhost}\" ..."
             }
-        }),
+        })
+        .caution("Without a topic permission, the user may use every routing key of an exchange."),
 ];
 
 pub(super) const VHOSTS: &[Command] = &[
@@ -233,7 +246,11 @@ pub(super) const VHOSTS: &[Command] = &[
         .switches(&[DRY_RUN])
         .args(1, 1)
         .banner("Deleting vhost \"{0}\" ...")
-        .examples(&["nova"]),
+        .examples(&["nova"])
+        .caution(
+            "Its queues with all their messages, and its exchanges, policies, permissions and \
+             shovels are deleted too.",
+        ),
     command("update_vhost_metadata")
         .about("Updates the description, tags or default queue type of a virtual host")
         .usage(
@@ -261,7 +278,8 @@ pub(super) const VHOSTS: &[Command] = &[
             } else {
                 "Listing limits for vhost \"{vhost}\" ..."
             }
-        }),
+        })
+        .fixed_columns(&fixed_columns::VHOST_LIMITS),
     command("set_vhost_limits")
         .about("Sets the limits of a virtual host")
         .usage("[--vhost <vhost>] <definition>")

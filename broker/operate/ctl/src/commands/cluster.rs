@@ -57,7 +57,8 @@ pub(super) const NODE: &[Command] = &[
         .usage("[--dry-run]")
         .switches(&[DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
-        .banner("Forcefully resetting node {node} ..."),
+        .banner("Forcefully resetting node {node} ...")
+        .caution("A message of which this node has the only copy is lost."),
     command("set_disk_free_limit")
         .about("Sets the free disk space below which publishers are blocked")
         .usage("<disk_limit> | mem_relative <fraction>")
@@ -100,7 +101,8 @@ pub(super) const CLUSTER: &[Command] = &[
         .args(1, 1)
         .switches(&[flag("offline"), flag("force"), DRY_RUN])
         .banner("Removing node {0} from the cluster")
-        .examples(&["leveret@node3 --dry-run", "leveret@node3"]),
+        .examples(&["leveret@node3 --dry-run", "leveret@node3"])
+        .caution("With --force, a message of which that node has the only copy is lost."),
     command("await_online_nodes")
         .about("Waits until the given number of nodes is online")
         .usage("<count> [--timeout <timeout>]")
@@ -158,12 +160,16 @@ pub(super) const CLUSTER: &[Command] = &[
         .usage("[--dry-run]")
         .switches(&[DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
-        .banner("Making node {node} a cluster of its own, with what it has ..."),
+        .banner("Making node {node} a cluster of its own, with what it has ...")
+        .caution(
+            "Confirmed messages that this node lacks are lost. Use it only if the other nodes \
+             will never return.",
+        ),
 ];
 
 pub(super) const MAINTENANCE: &[Command] = &[
     command("drain")
-        .about("Disconnects clients and transfers leaderships, so that the node is safe to stop")
+        .about("Disconnects clients and transfers leaderships, as the step before a stop")
         .usage("[--dry-run] [--timeout <timeout>]")
         .switches(&[DRY_RUN])
         .tools(&[Upgrade])
@@ -216,7 +222,7 @@ pub(super) const MAINTENANCE: &[Command] = &[
         .usage("[--timeout <timeout>]")
         .banner("Finalizing the upgrade ..."),
     command("post_upgrade")
-        .about("Runs the tasks that follow an upgrade of all nodes")
+        .about("Does nothing: an upgrade ends with finalize_upgrade")
         .usage("[--timeout <timeout>]")
         .tools(&[Upgrade])
         .banner("Executing post upgrade tasks..."),
@@ -241,7 +247,8 @@ pub(super) const MAINTENANCE: &[Command] = &[
             } else {
                 "Enabling feature flag \"{0}\" ..."
             }
-        }),
+        })
+        .caution("'all' also finalizes an upgrade, after which no node can be rolled back."),
     command("scrub")
         .about("Verifies all data of the node now, and repairs or sets aside what is damaged")
         .usage("[--full-speed] [--timeout <timeout>]")

@@ -4,6 +4,7 @@ use super::Property::*;
 use super::description::{Command, command};
 use crate::args::{Switch, flag, integer, text};
 use crate::dry_run::DRY_RUN;
+use crate::fixed_columns;
 use crate::tools::Tool::{Ctl, Diagnostics, Queues};
 use crate::validate;
 
@@ -16,7 +17,8 @@ pub(super) const POLICIES: &[Command] = &[
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, OfVhost])
         .banner("Listing policies for vhost \"{vhost}\" ...")
-        .examples(&["-p nova"]),
+        .examples(&["-p nova"])
+        .fixed_columns(&fixed_columns::POLICIES),
     command("list_policies_that_match")
         .about("Lists the policies that match a queue or an exchange, by descending priority")
         .usage("[--vhost <vhost>] [--object-type <queue|exchange>] <name>")
@@ -24,7 +26,8 @@ pub(super) const POLICIES: &[Command] = &[
         .switches(&[text("object-type")])
         .tools(&[Diagnostics])
         .properties(&[Monitoring, OfVhost])
-        .banner("Listing policies that match '{0}' in vhost '{vhost}' ..."),
+        .banner("Listing policies that match '{0}' in vhost '{vhost}' ...")
+        .fixed_columns(&fixed_columns::POLICIES),
     command("set_policy")
         .about("Sets a policy")
         .usage(
@@ -37,20 +40,31 @@ pub(super) const POLICIES: &[Command] = &[
             "Setting policy \"{0}\" for pattern \"{1}\" to \"{2}\" with priority \
              \"{priority=0}\" for vhost \"{vhost}\" ...",
         )
-        .examples(&[r#"--apply-to queues expiry '^notifications[.]' '{"message-ttl": 600000}'"#]),
+        .examples(&[
+            r#"--dry-run --apply-to queues expiry '^notifications[.]' '{"message-ttl": 600000}'"#,
+        ])
+        .caution(
+            "It replaces the whole policy of that name. A length limit, a TTL or an expiry in \
+             it applies at once, and can drop messages and delete queues.",
+        ),
     command("clear_policy")
         .about("Clears a policy")
         .usage("[--vhost <vhost>] [--dry-run] <name>")
         .args(1, 1)
         .switches(&[DRY_RUN])
         .banner("Clearing policy \"{0}\" on vhost \"{vhost}\" ...")
-        .examples(&["expiry"]),
+        .examples(&["expiry"])
+        .caution(
+            "The next matching policy then applies, and can drop messages. Queues can lose \
+             replicas and their dead-letter exchange.",
+        ),
     command("list_operator_policies")
         .about("Lists the operator policies of a virtual host")
         .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, OfVhost])
-        .banner("Listing operator policy overrides for vhost \"{vhost}\" ..."),
+        .banner("Listing operator policy overrides for vhost \"{vhost}\" ...")
+        .fixed_columns(&fixed_columns::POLICIES),
     command("set_operator_policy")
         .about("Sets an operator policy")
         .usage(
@@ -63,7 +77,11 @@ pub(super) const POLICIES: &[Command] = &[
             "Setting operator policy override \"{0}\" for pattern \"{1}\" to \"{2}\" with \
              priority \"{priority=0}\" for vhost \"{vhost}\" ...",
         )
-        .examples(&[r#"cap '.*' '{"max-length": 1000000}'"#]),
+        .examples(&[r#"--dry-run cap '.*' '{"max-length": 1000000}'"#])
+        .caution(
+            "It replaces the whole policy of that name. A length limit, a TTL or an expiry in \
+             it applies at once, and can drop messages and delete queues.",
+        ),
     command("clear_operator_policy")
         .about("Clears an operator policy")
         .usage("[--vhost <vhost>] [--dry-run] <name>")
@@ -75,16 +93,23 @@ pub(super) const POLICIES: &[Command] = &[
         .usage("[--no-table-headers]")
         .tools(&[Diagnostics, Queues])
         .properties(&[ReadOnly])
-        .banner("Listing policies with classic queue mirroring ..."),
+        .banner("Listing policies with classic queue mirroring ...")
+        .fixed_columns(&fixed_columns::POLICIES),
     command("list_operator_policies_with_classic_queue_mirroring")
         .about("Lists the operator policies with an ha-mode, in all virtual hosts")
         .usage("[--no-table-headers]")
         .tools(&[Diagnostics, Queues])
         .properties(&[ReadOnly])
-        .banner("Listing operator policies with classic queue mirroring ..."),
+        .banner("Listing operator policies with classic queue mirroring ...")
+        .fixed_columns(&fixed_columns::POLICIES),
     command("remove_classic_queue_mirroring_from_policies")
-        .about("Removes the ha-* keys, which have no effect, from all policies")
-        .banner("Will remove all classic queue mirroring policies and operator policies"),
+        .about("Removes the ha-* keys from all policies, which can take replicas from queues")
+        .banner("Will remove all classic queue mirroring policies and operator policies")
+        .caution(
+            "The ha-* keys set how many replicas a queue has. Without them a queue can lose \
+             replicas, down to cluster.default_replicas. A policy with no other key is deleted, \
+             and another one may then apply.",
+        ),
 ];
 
 pub(super) const PARAMETERS: &[Command] = &[
@@ -117,13 +142,18 @@ pub(super) const PARAMETERS: &[Command] = &[
                 "Importing definitions in JSON from a file at \"{0}\" ..."
             }
         })
-        .examples(&["definitions.json"]),
+        .examples(&["definitions.json"])
+        .caution(
+            "It overwrites the users, permissions, policies and parameters that the file names, \
+             and starts its shovels. Its policies can drop messages.",
+        ),
     command("list_parameters")
         .about("Lists the runtime parameters of a virtual host")
         .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly, OfVhost])
-        .banner("Listing runtime parameters for vhost \"{vhost}\" ..."),
+        .banner("Listing runtime parameters for vhost \"{vhost}\" ...")
+        .fixed_columns(&fixed_columns::PARAMETERS),
     command("set_parameter")
         .about("Sets a runtime parameter")
         .usage("[--vhost <vhost>] <component_name> <name> <value>")
@@ -135,7 +165,8 @@ pub(super) const PARAMETERS: &[Command] = &[
         .examples(&[
             "shovel move '{\"src-uri\": \"amqp://\", \"src-queue\": \"old\", \"dest-uri\": \
              \"amqp://\", \"dest-queue\": \"new\"}'",
-        ]),
+        ])
+        .caution("A shovel starts at once, and removes the messages from its source."),
     command("clear_parameter")
         .about("Clears a runtime parameter")
         .usage("[--vhost <vhost>] <component_name> <name>")
@@ -147,7 +178,8 @@ pub(super) const PARAMETERS: &[Command] = &[
         .usage("[--no-table-headers] [--timeout <timeout>]")
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly])
-        .banner("Listing global runtime parameters ..."),
+        .banner("Listing global runtime parameters ...")
+        .fixed_columns(&fixed_columns::GLOBAL_PARAMETERS),
     command("set_global_parameter")
         .about("Sets a global runtime parameter")
         .usage("<name> <value>")
@@ -162,7 +194,8 @@ pub(super) const PARAMETERS: &[Command] = &[
         .about("Displays the state of every shovel in the cluster")
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly])
-        .banner("Shovel status of node {node}"),
+        .banner("Shovel status of node {node}")
+        .fixed_columns(&fixed_columns::SHOVELS),
     command("restart_shovel")
         .about("Restarts a shovel")
         .usage("[--vhost <vhost>] <name>")
@@ -187,7 +220,8 @@ pub(super) const PARAMETERS: &[Command] = &[
         .switches(&[flag("only-down")])
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly])
-        .banner("Listing federation links on node {node}..."),
+        .banner("Listing federation links on node {node}...")
+        .fixed_columns(&fixed_columns::FEDERATION_LINKS),
     command("restart_federation_link")
         .about("Restarts a federation link")
         .usage("<link_id>")

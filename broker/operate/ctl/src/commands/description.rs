@@ -23,6 +23,8 @@ pub enum Property {
     Monitoring,
     /// The output covers the virtual host in `--vhost`, to which a monitoring user needs access.
     OfVhost,
+    /// Without `--vhost`, the command covers all virtual hosts, whichever `LEVERET_URL` names.
+    CoversAllVhosts,
     /// The client repeats the request with a position in `after`. Only the first is audited.
     AuditsFirstPoll,
     /// The client implements the command, and a node has no handler for it.
@@ -65,6 +67,9 @@ enum Banner {
 pub struct Command {
     pub(crate) verb: Verb,
     pub(crate) columns: Option<Columns>,
+    /// The columns of a listing that lets the user choose none.
+    pub(crate) fixed_columns: &'static [&'static str],
+    pub(crate) caution: &'static str,
     pub(crate) validator: Validator,
     pub(crate) tools: &'static [Tool],
     pub(crate) timeout: Duration,
@@ -86,6 +91,8 @@ pub(super) const fn command(name: &'static str) -> Command {
             about: "",
         },
         columns: None,
+        fixed_columns: &[],
+        caution: "",
         validator: |_| Ok(()),
         tools: &[Tool::Ctl],
         timeout: Duration::from_secs(300),
@@ -148,6 +155,18 @@ impl Command {
     /// Makes the arguments a selection of columns.
     pub(super) const fn columns(mut self, columns: Columns) -> Self {
         self.columns = Some(columns);
+        self
+    }
+
+    /// Names the columns of a listing that always has the same ones.
+    pub(super) const fn fixed_columns(mut self, columns: &'static [&'static str]) -> Self {
+        self.fixed_columns = columns;
+        self
+    }
+
+    /// Says in the help what the command removes or opens, beyond what its name says.
+    pub(super) const fn caution(mut self, caution: &'static str) -> Self {
+        self.caution = caution;
         self
     }
 

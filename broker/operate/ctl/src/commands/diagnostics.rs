@@ -3,6 +3,7 @@
 use super::Property::*;
 use super::description::{Command, command};
 use crate::args::{flag, integer, text};
+use crate::fixed_columns;
 use crate::tools::Tool::{Ctl, Diagnostics};
 use crate::validate;
 
@@ -15,8 +16,9 @@ pub(super) const LOGS: &[Command] = &[
         .args(0, 11)
         .switches(&[text("user"), text("search"), integer("limit")])
         .tools(&[Ctl, Diagnostics])
-        .properties(&[ReadOnly, OfVhost, WhileStarting])
-        .banner("Listing administrative events ..."),
+        .properties(&[ReadOnly, OfVhost, WhileStarting, CoversAllVhosts])
+        .banner("Listing administrative events ...")
+        .fixed_columns(&fixed_columns::EVENTS),
     command("log_location")
         .about("Displays where the node writes its log")
         .usage("[--all|-a] [--timeout <timeout>]")

@@ -42,8 +42,8 @@ pub(crate) const SECTIONS: &[(&str, &[Command])] = &[
     ("Other", other::OTHER),
 ];
 
-/// The requests of `leveret backup`, `restore`, `migrate`, `messages`, `eval` and `--dry-run`. No
-/// tool lists them.
+/// The requests of `leveret backup`, `restore`, `migrate`, `messages`, `eval`, `--dry-run` and
+/// `LEVERET_URL`. No tool lists them.
 const INTERNAL: &[Command] = &[
     command("backup"),
     command("backup_read").step_of("backup"),
@@ -56,12 +56,18 @@ const INTERNAL: &[Command] = &[
     command(crate::dry_run::COMMAND).properties(&[Property::ReadOnly, Property::WhileStarting]),
     command("messages_read").properties(&[Property::ReadOnly]),
     command("messages_write").step_of("messages"),
+    command("ports").properties(&[Property::ReadOnly]),
     command("reached_target_cluster_size").properties(&[Property::ReadOnly]),
 ];
 
 /// The commands of `leveret ctl`, in help order.
 pub(crate) fn listed() -> impl Iterator<Item = &'static Command> {
     SECTIONS.iter().flat_map(|(_, commands)| *commands)
+}
+
+/// Whether a command is a health check.
+pub(crate) fn is_check(name: &str) -> bool {
+    status::CHECKS.iter().any(|check| check.name() == name)
 }
 
 /// All commands, including those that no tool lists.

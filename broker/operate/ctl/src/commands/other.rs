@@ -2,7 +2,6 @@
 
 use super::Property::*;
 use super::description::{ANY, Command, command};
-use super::status::STATUS_TIMEOUT_S;
 use crate::args::{Switch, flag, text};
 use crate::tools::Tool::{Ctl, Diagnostics, Plugins, Queues, Streams};
 use crate::{columns, validate};
@@ -143,7 +142,8 @@ pub(super) const OTHER: &[Command] = &[
         .usage("[--vhost-pattern <pattern>] [--queue-pattern <pattern>]")
         .switches(&[text("vhost-pattern"), text("queue-pattern")])
         .tools(&[Queues])
-        .banner("Giving queues the replicas that they ask for..."),
+        .banner("Giving queues the replicas that they ask for...")
+        .caution("A queue that asks for fewer replicas than it has loses the others."),
     command("grow")
         .about("Gives the node a replica of the groups of matching queues")
         .usage("<node> <all|even> [--vhost-pattern <pattern>] [--queue-pattern <pattern>]")
@@ -171,7 +171,8 @@ pub(super) const OTHER: &[Command] = &[
         .usage("[--vhost <vhost>] <queue> <node>")
         .args(2, 2)
         .tools(&[Queues])
-        .banner("Removing a replica of queue {0} on node {1}..."),
+        .banner("Removing a replica of queue {0} on node {1}...")
+        .caution("Every other queue of that group loses the replica too."),
     command("add_replica")
         .about("Gives the node a replica of the stream's group")
         .usage("[--vhost <vhost>] <queue> <node>")
@@ -183,13 +184,8 @@ pub(super) const OTHER: &[Command] = &[
         .usage("[--vhost <vhost>] <queue> <node>")
         .args(2, 2)
         .tools(&[Streams])
-        .banner("Removing a replica of queue {0} on node {1}..."),
-    command("check_if_any_deprecated_features_are_used")
-        .about("Always succeeds: Leveret has no deprecated features")
-        .tools(&[Ctl, Diagnostics])
-        .properties(&[Monitoring, SilentOnSuccess])
-        .timeout_s(STATUS_TIMEOUT_S)
-        .banner("Checking if any deprecated features are used ..."),
+        .banner("Removing a replica of queue {0} on node {1}...")
+        .caution("Every other queue of that group loses the replica too."),
     command("enable_auth_attempt_source_tracking")
         .about("Does nothing: logins are always counted by source address")
         .tools(&[Diagnostics])

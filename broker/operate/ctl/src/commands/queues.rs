@@ -4,6 +4,7 @@ use super::Property::*;
 use super::description::{ANY, Command, command};
 use crate::args::{flag, integer};
 use crate::dry_run::DRY_RUN;
+use crate::fixed_columns;
 use crate::tools::Tool::{Ctl, Diagnostics, Queues, Streams};
 use crate::{columns, validate};
 
@@ -98,13 +99,15 @@ pub(super) const QUEUES: &[Command] = &[
                 [false, false] => "Deleting queue '{0}' on vhost '{vhost}' ...",
             },
         )
-        .examples(&["orders --if-empty"]),
+        .examples(&["orders --if-empty"])
+        .caution("Its messages and bindings are deleted too."),
     command("list_deduplication")
         .about("Lists the deduplication keys and the duplicates of each queue")
         .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, OfVhost])
-        .banner("Listing deduplication keys in vhost {vhost} ..."),
+        .banner("Listing deduplication keys in vhost {vhost} ...")
+        .fixed_columns(&fixed_columns::DEDUPLICATION),
     command("queue_activity")
         .about("Displays how long the messages of a queue waited, and its busiest publishers")
         .usage("[--vhost <vhost>] <queue> [--timeout <timeout>]")
@@ -121,7 +124,8 @@ pub(super) const QUEUES: &[Command] = &[
         .tools(&[Ctl, Diagnostics])
         .properties(&[ReadOnly])
         .banner("Listing message keys of queue '{0}' in vhost '{vhost}' ...")
-        .examples(&["orders --limit 5"]),
+        .examples(&["orders --limit 5"])
+        .fixed_columns(&fixed_columns::MESSAGE_KEYS),
     command("quorum_status")
         .about("Displays the members of a queue's Raft group")
         .usage("[--vhost <vhost>] <queue>")
@@ -208,7 +212,8 @@ pub(super) const CONNECTIONS: &[Command] = &[
                 "Closing all connections in vhost {vhost}, reason: {0}..."
             }
         })
-        .examples(&["-p nova 'planned maintenance'"]),
+        .examples(&["-p nova 'planned maintenance'"])
+        .caution("Their exclusive queues are deleted, with their messages."),
     command("close_all_user_connections")
         .about("Closes all connections of a user")
         .usage("<username> <explanation>")

@@ -4,7 +4,7 @@ use super::Property::*;
 use super::description::{Command, command};
 use crate::args::{flag, integer, text};
 use crate::tools::Tool::{Ctl, Diagnostics, Plugins, Queues, Streams, Upgrade};
-use crate::validate;
+use crate::{top, validate};
 
 /// A short default for `--timeout`, so that a hung node is noticed soon. RabbitMQ's `ping` has it.
 pub(super) const STATUS_TIMEOUT_S: u64 = 60;
@@ -15,9 +15,28 @@ pub(super) const STATUS: &[Command] = &[
         .usage("[--vhost <vhost>] [--window <seconds>] [--production]")
         .switches(&[integer("window"), flag("production")])
         .tools(&[Diagnostics])
-        .properties(&[ReadOnly, WhileStarting])
+        .properties(&[ReadOnly, WhileStarting, CoversAllVhosts])
         .banner("Asking node {node} what is wrong ...")
         .examples(&["-p nova --window 300", "--production"]),
+    command("top")
+        .about("Shows the queues live, with their depths and rates; prints once without a terminal")
+        .usage(
+            "[--vhost <vhost>] [--sort <column>] [--reverse] [--filter <words>] [--limit <rows>] \
+             [--once]",
+        )
+        .switches(&[
+            text("sort"),
+            flag("reverse"),
+            text("filter"),
+            integer("limit"),
+            flag("once"),
+        ])
+        .validate(|request| top::Selection::of(request).map(drop))
+        .fixed_columns(top::COLUMN_NAMES)
+        .tools(&[])
+        .properties(&[ReadOnly, CoversAllVhosts])
+        .timeout_s(STATUS_TIMEOUT_S)
+        .examples(&["--sort stuck", "-p nova --filter reply --once"]),
     command("status")
         .about("Displays the status of the node")
         .usage("[--unit <unit>] [--timeout <timeout>]")
@@ -225,7 +244,8 @@ pub(super) const CHECKS: &[Command] = &[
         .banner("Checking if target cluster size has been reached on node {node} ..."),
     command("check_mirrors")
         .about("Fails if the replicas of the queues or of the metadata differ or are missing")
-        .usage("[--timeout <timeout>]")
+        .usage("[--verbose] [--timeout <timeout>]")
+        .switches(&[flag("verbose")])
         .tools(&[Diagnostics])
         .properties(&[Monitoring, SilentOnSuccess])
         .timeout_s(STATUS_TIMEOUT_S)
@@ -269,6 +289,12 @@ pub(super) const CHECKS: &[Command] = &[
             "Checking if node {node} is critical for data safety of any classic mirrored queues \
              ...",
         ),
+    command("check_if_any_deprecated_features_are_used")
+        .about("Always succeeds: Leveret has no deprecated features")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, SilentOnSuccess])
+        .timeout_s(STATUS_TIMEOUT_S)
+        .banner("Checking if any deprecated features are used ..."),
     command("check_if_cluster_has_classic_queue_mirroring_policy")
         .about("Fails if a policy has an ha-mode, which RabbitMQ 4 does not support")
         .tools(&[Diagnostics, Queues])

@@ -7,6 +7,7 @@ use super::description::{ANY, Command, command};
 use crate::args::{Switch, flag, integer, text};
 use crate::columns::Columns;
 use crate::dry_run::DRY_RUN;
+use crate::fixed_columns;
 use crate::stream_options;
 use crate::tools::Tool::{Ctl, Diagnostics, Streams};
 
@@ -107,7 +108,8 @@ pub(super) const STREAMS: &[Command] = &[
         .tools(&[Streams])
         .properties(&[Monitoring, OfVhost, PrettyTable, NoBlankLine])
         .banner("Listing tracking information for stream {0} ...")
-        .examples(&["invoices-0 --offset"]),
+        .examples(&["invoices-0 --offset"])
+        .fixed_columns(&fixed_columns::STREAM_TRACKING),
     command("reset_offset")
         .about("Sets a consumer's stored offset to 0")
         .usage("--stream <stream> --reference <reference> [--vhost <vhost>]")

@@ -140,9 +140,12 @@ pub fn command() -> Command {
                 // The node takes an empty name for all queues.
                 .value_parser(clap::builder::NonEmptyStringValueParser::new())
                 .help("The queue"),
-            option("vhost", "NAME", "The virtual host")
-                .short('p')
-                .default_value("/"),
+            option(
+                "vhost",
+                "NAME",
+                "The virtual host [default: that of LEVERET_URL, or /]",
+            )
+            .short('p'),
             flag("quiet", "Prints no progress").short('q'),
         ])
     };

@@ -8,15 +8,14 @@ mod show;
 
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::ArgMatches;
 use serde_json::Value;
-use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::args::command;
 use crate::console::printable;
+use crate::interrupts::{CANCELLED, catch_interrupts, is_interrupted};
 use crate::progress::Progress;
 use crate::protocol::{Failure, Output, Request, VERSION, exit};
 use crate::remote::Remote;
@@ -24,10 +23,6 @@ use crate::remote::Remote;
 type Result<T = ()> = std::result::Result<T, Failure>;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-/// The exit code of a cancelled command, as shells report SIGINT.
-const CANCELLED: u8 = 130;
-
-static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Runs the subcommand of [`command`].
 pub fn run(matches: &ArgMatches) -> ExitCode {
@@ -112,12 +107,14 @@ impl Tool<'_> {
             _ => "messages_write",
         };
         let text = |name| self.text(name).unwrap_or_default().to_owned();
+        let vhost = self.text("vhost").or(self.remote.vhost.as_deref());
+        let vhost = vhost.unwrap_or("/");
         let mut request = Request {
             v: VERSION,
             verb: verb.to_owned(),
             args: vec![text("queue"), operation.to_owned()],
             options: [
-                ("vhost".to_owned(), text("vhost")),
+                ("vhost".to_owned(), vhost.to_owned()),
                 ("data".to_owned(), data.to_string()),
             ]
             .into(),
@@ -130,7 +127,7 @@ impl Tool<'_> {
         match self.remote.call(request, REQUEST_TIMEOUT) {
             Ok((_, Output::Report { value, .. })) => Ok(value),
             Err(failure) if failure.code != exit::USAGE => {
-                Err(crate::explain::with_advice(failure, &text("vhost")))
+                Err(crate::explain::with_advice(failure, vhost))
             }
             _ => Err(Failure::new(
                 exit::UNAVAILABLE,
@@ -185,40 +182,4 @@ fn number(value: &Value) -> u64 {
 
 fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Makes the first SIGINT or SIGTERM only set [`is_interrupted`]. The second ends the process.
-fn catch_interrupts() -> Result {
-    let watch = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_io()
-            .build()?;
-        let context = runtime.enter();
-        let (mut interrupts, mut ends) = (
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-        );
-        drop(context);
-        let mut next = move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    _ = interrupts.recv() => {}
-                    _ = ends.recv() => {}
-                }
-            })
-        };
-        std::thread::Builder::new().spawn(move || {
-            next();
-            IS_INTERRUPTED.store(true, Ordering::Relaxed);
-            next();
-            std::process::exit(CANCELLED.into());
-        })
-    };
-    watch()
-        .map(drop)
-        .map_err(|error| Failure::new(exit::SOFTWARE, format!("cannot handle signals: {error}")))
-}
-
-fn is_interrupted() -> bool {
-    IS_INTERRUPTED.load(Ordering::Relaxed)
 }

@@ -38,7 +38,8 @@ pub(super) fn command() -> Command {
                 .value_name("SECONDS")
                 .value_parser(value_parser!(u32).range(1..))
                 .help("Exits when no message arrives for this long; an error if --count is not reached"),
-            flag("no-newline", "Prints no newline after a message"),
+            flag("json", "Prints the properties and headers too, as the JSON that `leveret messages import` reads"),
+            flag("no-newline", "Prints no newline after a message").conflicts_with("json"),
             fields("arg", "A consumer argument; may be repeated"),
             flag("peek", "Only looks: prints the waiting messages, changes nothing, and exits").conflicts_with("arg"),
         ])
@@ -46,6 +47,7 @@ pub(super) fn command() -> Command {
             "Examples:
   leveret consume hello
   leveret consume dlq --peek --count 5
+  leveret consume dlq --peek --json > dlq.jsonl
   leveret consume hello --count 1 --no-newline > message.bin
   leveret consume history --arg x-stream-offset=first --timeout 1",
         )
@@ -55,7 +57,6 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
     let count = matches.get_one::<u64>("count").copied();
     let timeout = matches.get_one::<u32>("timeout");
     let timeout = timeout.map_or(Duration::MAX, |s| Duration::from_secs((*s).into()));
-    let newline = !matches.get_flag("no-newline");
     let consume = BasicConsume {
         queue: name(matches, "queue")?,
         consumer_tag: short(CONSUMER_TAG)?,
@@ -68,7 +69,7 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
             &mut client,
             &consume.queue.to_string_lossy(),
             count,
-            newline,
+            matches,
         )
         .await;
         let closed = client.close().await;
@@ -98,7 +99,7 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
             });
         };
         let delivery = delivery?;
-        let mut written = write(&delivery.content.body, newline);
+        let mut written = write(&delivery, matches);
         let mut is_unread = false;
         if let (Ok(()), Some(pipe)) = (&written, &pipe) {
             // The connection sends heartbeats meanwhile. With a prefetch of 1, no delivery arrives.
@@ -148,7 +149,12 @@ fn output_error(error: std::io::Error) -> Error {
 }
 
 /// Prints waiting messages through Leveret's pseudo-queue. Another broker refuses its name.
-async fn peek(client: &mut Client, queue: &str, count: Option<u64>, newline: bool) -> Result {
+async fn peek(
+    client: &mut Client,
+    queue: &str,
+    count: Option<u64>,
+    matches: &ArgMatches,
+) -> Result {
     let queue = short(&format!("amq.peek.{queue}"))?;
     for _ in 0..count.unwrap_or(u64::MAX) {
         client.put(BasicGet {
@@ -163,7 +169,7 @@ async fn peek(client: &mut Client, queue: &str, count: Option<u64>, newline: boo
                 _ => {}
             }
         };
-        match write(&delivery.content.body, newline) {
+        match write(&delivery, matches) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
             written => written.map_err(output_error)?,
         }
@@ -184,16 +190,25 @@ async fn next_delivery(client: &mut Client) -> Result<Delivery> {
     }
 }
 
-/// Writes a body to standard output: unchanged to a file or a pipe, and with control characters
-/// escaped to a terminal.
-fn write(body: &[u8], newline: bool) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
-    if out.is_terminal() {
+/// Writes a message to standard output. A body goes unchanged to a file or a pipe, and with control
+/// characters escaped to a terminal.
+fn write(delivery: &Delivery, matches: &ArgMatches) -> std::io::Result<()> {
+    let (mut out, body) = (std::io::stdout().lock(), &delivery.content.body);
+    if matches.get_flag("json") {
+        let message = leveret_lines::Message::<&[u8]> {
+            exchange: delivery.exchange.as_bytes(),
+            routing_key: delivery.routing_key.as_bytes(),
+            properties: &delivery.content.properties,
+            body,
+        };
+        let fields = serde_json::json!({"redelivered": delivery.redelivered});
+        out.write_all(printable(&leveret_lines::encode(&message, fields)).as_bytes())?
+    } else if out.is_terminal() {
         out.write_all(printable(&String::from_utf8_lossy(body)).as_bytes())?
     } else {
         out.write_all(body)?
     }
-    if newline {
+    if !matches.get_flag("no-newline") {
         out.write_all(b"\n")?;
     }
     out.flush()

@@ -6,6 +6,7 @@
 mod consume;
 mod declare;
 mod pipe;
+mod properties;
 mod publish;
 
 use std::process::ExitCode;
@@ -17,10 +18,8 @@ use leveret_client::amqp::{Client, Closed, short};
 
 use crate::console::printable;
 use crate::options::flag;
+use crate::transport::broker_url::{BrokerUrl, CONNECTION_NAME, URL_VARIABLE};
 
-/// The environment variable with the broker's URL. Unlike a command line, it is hidden from other
-/// users.
-const URL_VARIABLE: &str = "LEVERET_URL";
 const DEFAULT_URL: &str = "amqp://guest:guest@127.0.0.1:5672/";
 
 /// The message with which a command fails.
@@ -80,15 +79,22 @@ pub fn run(name: &str, matches: &ArgMatches) -> std::result::Result<ExitCode, St
 }
 
 async fn connect(matches: &ArgMatches) -> Result<Client> {
-    let from_environment = std::env::var(URL_VARIABLE).ok();
-    let url = text(matches, "url").or(from_environment.as_deref());
-    let url = url.unwrap_or(DEFAULT_URL);
+    let url = match (text(matches, "url"), BrokerUrl::of_environment()) {
+        (None, Some(url)) => {
+            let found = tokio::task::spawn_blocking(move || url.amqp()).await;
+            found
+                .map_err(|error| error.to_string())
+                .flatten()
+                .map_err(Error)?
+        }
+        (given, _) => given.unwrap_or(DEFAULT_URL).to_owned(),
+    };
     if url.starts_with("http://") || url.starts_with("https://") {
         return Err(Error(format!(
             "the URL is invalid: this command uses AMQP, not HTTP. Example: {DEFAULT_URL}"
         )));
     }
-    let mut uri = Uri::parse(url)
+    let mut uri = Uri::parse(&url)
         .map_err(|why| Error(format!("the URL is invalid: {why}. Example: {DEFAULT_URL}")))?;
     if let Some(port) = matches.get_one("port") {
         uri.port = *port;
@@ -98,7 +104,7 @@ async fn connect(matches: &ArgMatches) -> Result<Client> {
     let vhost = text(matches, "vhost").or(in_url.as_deref());
     let host = uri.host.as_deref().unwrap_or("127.0.0.1");
     uri.shown = format!("cannot connect to {host} on port {}", uri.port);
-    let client = Client::connect(&uri, vhost.unwrap_or(VHOST), "leveret command line").await;
+    let client = Client::connect(&uri, vhost.unwrap_or(VHOST), CONNECTION_NAME).await;
     client.map_err(|closed| match closed {
         Closed::Lost(why) if uri.tls.is_some() => Error(why),
         Closed::Lost(why) => Error(format!(

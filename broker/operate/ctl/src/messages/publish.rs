@@ -7,12 +7,12 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use leveret_amqp_codec::Method;
 use leveret_amqp_codec::method::{BasicPublish, ConfirmSelect};
-use leveret_amqp_codec::{BasicProperties, Method};
-use leveret_client::amqp::{BACKLOG_BYTES, Event, MESSAGE_BYTES_MAX, short};
+use leveret_client::amqp::{BACKLOG_BYTES, Event, MESSAGE_BYTES_MAX};
 use tokio::sync::mpsc;
 
-use super::{Error, Result, connect, counted, fields, flag, name, report, table, text};
+use super::{Error, Result, connect, counted, flag, name, properties, report};
 
 /// The maximum number of unconfirmed messages.
 const UNCONFIRMED_MAX: usize = 1000;
@@ -46,19 +46,13 @@ pub(super) fn command() -> Command {
                 .value_name("N")
                 .value_parser(value_parser!(u64).range(1..))
                 .help("Publishes the message N times"),
-            fields("header", "A message header; may be repeated"),
-            option("content-type")
-                .value_name("TYPE")
-                .help("The content-type property"),
-            flag(
-                "transient",
-                "Publishes with delivery mode 1 instead of 2 (persistent)",
-            ),
         ])
+        .args(properties::options())
         .after_help(
             "Examples:
   leveret publish hello 'Hello, world'
   seq 1000 | leveret publish hello --lines
+  leveret publish rpc ping --reply-to replies --correlation-id 17 -H tenant=acme
   leveret publish --exchange events order.created --content-type application/json < order.json",
         )
 }
@@ -70,12 +64,7 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
         mandatory: true,
         ..Default::default()
     };
-    let properties = BasicProperties {
-        content_type: text(matches, "content-type").map(short).transpose()?,
-        headers: Some(table(matches, "header")).filter(|headers| !headers.is_empty()),
-        delivery_mode: Some(if matches.get_flag("transient") { 1 } else { 2 }),
-        ..Default::default()
-    };
+    let properties = properties::of(matches);
     let properties = properties.to_bytes();
     let mut client = connect(matches).await?;
     client.call(ConfirmSelect { no_wait: false }).await?;
@@ -133,7 +122,8 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
 
 /// The possible causes of a nack, which carries no reason.
 fn rejected(matches: &ArgMatches) -> String {
-    let duplicate = match table(matches, "header").get("x-deduplication-header") {
+    let headers = properties::of(matches).headers.unwrap_or_default();
+    let duplicate = match headers.get("x-deduplication-header") {
         Some(_) => "a queue already holds one with the same x-deduplication-header, or because ",
         None => "",
     };

@@ -1,10 +1,14 @@
 //! Finds the command that a user meant: by a table of common guesses, by the same words in another
 //! order or spelling, or by edit distance.
+//!
+//! A similar spelling says little about intent: `top` is near `stop`, and `merge_queue` is near
+//! `purge_queue`. A command that changes something is therefore suggested by its spelling only after
+//! a single slip of the keyboard.
 
 use std::collections::BTreeSet;
 
 use super::{closest, closest_or_longer};
-use crate::commands::describe;
+use crate::commands::{Property, describe};
 use crate::tools::Tool;
 use crate::verbs;
 
@@ -12,9 +16,8 @@ use crate::verbs;
 const SYNONYMS: &[&str] = &[
     "list ls show get",
     "add create new make declare",
-    "delete clear remove rm del drop",
+    "delete remove rm del drop",
     "set change update",
-    "purge empty flush",
     "close disconnect",
 ];
 
@@ -24,7 +27,9 @@ const GUESSES: &[(&str, &str)] = &[
     ("server start run serve up broker", "server"),
     ("add add_queue add_exchange add_binding bind", "declare"),
     ("publish send put pub produce", "publish"),
-    ("consume get receive read sub subscribe", "consume"),
+    ("consume receive sub subscribe", "consume"),
+    ("get read", "consume --peek"),
+    ("watch monitor htop", "top"),
     ("list_message search browse find", "messages search"),
     ("replay requeue retry", "messages replay"),
     ("move move_message", "messages move"),
@@ -39,13 +44,18 @@ const GUESSES: &[(&str, &str)] = &[
     ("backup dump snapshot", "backup"),
     ("restore", "restore"),
     ("migrate", "migrate"),
-    ("purge", "ctl purge_queue"),
-    ("delete", "ctl delete_queue"),
+    (
+        "purge clear_queue empty_queue flush_queue",
+        "ctl purge_queue",
+    ),
     ("health healthcheck health_check diagnose", "ctl doctor"),
     ("info stat overview", "ctl status"),
-    ("cluster node list_node member", "ctl cluster_status"),
+    (
+        "cluster node list_node member upgrade",
+        "ctl cluster_status",
+    ),
     ("log", "ctl log_tail"),
-    ("upgrade finalize", "ctl finalize_upgrade"),
+    ("finalize", "ctl finalize_upgrade"),
     ("undrain", "ctl revive"),
     ("kill", "local-cluster kill"),
     ("restart", "local-cluster restart"),
@@ -79,6 +89,32 @@ const GUESSES_WITHIN: &[(&str, &str, &str)] = &[
     ("local-cluster", "status list", "ctl cluster_status"),
 ];
 
+/// The commands outside `leveret ctl` that remove or move messages, or end a process.
+const DESTRUCTIVE: [&str; 9] = [
+    "consume", "delete", "import", "kill", "migrate", "move", "replay", "restart", "restore",
+];
+
+/// Whether `typed` is `name` with one wrong, missing, extra or swapped letter after the first. In a
+/// short name, that too often gives another word.
+fn is_slip(typed: &str, name: &str) -> bool {
+    let typed = typed.to_lowercase().replace('-', "_");
+    name.len() >= 6
+        && typed.len() <= name.len() + 4
+        && typed.chars().next() == name.chars().next()
+        && strsim::osa_distance(&typed, name) <= 1
+}
+
+/// Whether a similar spelling is reason enough to suggest the command `name` outside `leveret ctl`.
+pub fn is_safe_guess(typed: &str, name: &str) -> bool {
+    !DESTRUCTIVE.contains(&name) || is_slip(typed, name)
+}
+
+/// The same for a command of `leveret ctl`.
+fn is_safe_verb(typed: &str, name: &str) -> bool {
+    let command = describe(name);
+    command.is(Property::ReadOnly) || command.is(Property::ClientOnly) || is_slip(typed, name)
+}
+
 /// The words of a name, in the singular, and with `canonical` in place of their synonyms.
 fn words(name: &str, canonical: bool) -> BTreeSet<String> {
     let word = |word: &str| {
@@ -108,7 +144,10 @@ fn specific_verbs() -> impl Iterator<Item = &'static str> {
 fn by_words(typed: &str) -> Option<String> {
     let exactly = |canonical| {
         let typed = words(typed, canonical);
-        let verb = specific_verbs().find(|it| words(it, canonical) == typed);
+        // `delete_policy` means `clear_policy`, but `clear_vhost` may mean less than `delete_vhost`.
+        let as_delete =
+            |name: &str| canonical && words(&name.replace("clear_", "delete_"), true) == typed;
+        let verb = specific_verbs().find(|name| words(name, canonical) == typed || as_delete(name));
         let guess = GUESSES
             .iter()
             .find(|(all, _)| all.split(' ').any(|it| words(it, false) == typed));
@@ -124,12 +163,17 @@ pub fn for_leveret(name: &str, next: Option<&str>, commands: &[&str]) -> Option<
     let of_plugin =
         verbs::find(name).filter(|_| next.is_some_and(|it| it.starts_with("rabbitmq_")));
     let both = next.map(|next| format!("{name}_{next}"));
-    let near = |typed: &str| closest(typed, specific_verbs()).map(|verb| format!("ctl {verb}"));
+    let near = |typed: &str| {
+        let safe = specific_verbs().filter(|verb| is_safe_verb(typed, verb));
+        closest(typed, safe).map(|verb| format!("ctl {verb}"))
+    };
+    let commands = commands.iter().copied();
+    let commands = commands.filter(|command| is_safe_guess(name, command));
     (of_plugin.map(|verb| format!("ctl {}", verb.name)))
         .or_else(|| by_words(both.as_deref()?))
         .or_else(|| by_words(name))
         .or_else(|| by_words(&format!("list_{name}")))
-        .or_else(|| closest(name, commands.iter().copied()).map(str::to_owned))
+        .or_else(|| closest(name, commands).map(str::to_owned))
         .or_else(|| near(name))
         .or_else(|| near(both.as_deref()?))
 }
@@ -148,7 +192,7 @@ pub fn for_subcommand(parent: &str, name: &str) -> Option<&'static str> {
 pub(crate) fn for_tool(tool: Tool, name: &str, next: Option<&str>) -> Option<String> {
     let own = || {
         let names = tool.verbs().map(|verb| verb.name);
-        closest_or_longer(name, names).map(str::to_owned)
+        closest_or_longer(name, names.filter(|verb| is_safe_verb(name, verb))).map(str::to_owned)
     };
     let meant = match verbs::find(name) {
         Some(verb) => format!("ctl {}", verb.name),

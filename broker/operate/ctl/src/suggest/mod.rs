@@ -7,7 +7,7 @@ mod commands;
 mod values;
 
 pub(crate) use commands::for_tool;
-pub use commands::{for_leveret, for_subcommand};
+pub use commands::{for_leveret, for_subcommand, is_safe_guess};
 pub(crate) use values::{for_request, for_switch};
 
 /// A longer word is no typing error, and comparing it would take long.

@@ -13,6 +13,7 @@ use leveret_client::amqp::uri::Uri;
 use leveret_client::http::{Error, Limits, Method, Server};
 use leveret_client::tls::{Connector, TlsOptions};
 use leveret_client::uri::{self, Parts, SyntaxError};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::NoReply;
@@ -39,6 +40,7 @@ pub struct HttpTarget {
     server: Server,
     /// The path before `/api`.
     prefix: String,
+    ca_file: Option<PathBuf>,
 }
 
 impl std::fmt::Debug for HttpTarget {
@@ -145,48 +147,67 @@ pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Fa
             _ => return Ok(None),
         },
     };
-    let (uri, mut options) = split_tls_options(&uri)?;
-    let address = parse(uri)?;
-    let explicit = invocation.option("username").map(str::to_owned);
-    let user = explicit
-        .or(address.user)
-        .ok_or_else(|| bad("no user name: put it in --uri, or pass --username"))?;
-    let password = match invocation.option("password-file") {
-        Some(path) => read_password_file(path)?,
-        None => address
-            .password
-            .or_else(|| std::env::var(PASSWORD_VARIABLE).ok())
-            .ok_or_else(|| {
-                bad(format!(
-                    "no password: set {PASSWORD_VARIABLE}, pass --password-file, or put it in \
-                     --uri"
-                ))
-            })?,
-    };
-    let ca = invocation
-        .option("cacert")
-        .map(PathBuf::from)
-        .or(options.ca_file);
-    options.ca_file = ca.or_else(|| std::env::var_os(CA_VARIABLE).map(PathBuf::from));
-    let tls = if address.tls {
-        Some(Connector::load_blocking(&options).map_err(bad)?)
-    } else {
-        None
-    };
-    let server = Server {
-        host: address.host,
-        port: address.port,
-        tls,
-        user,
-        password,
-    };
-    Ok(Some(HttpTarget {
-        server,
-        prefix: address.prefix,
-    }))
+    HttpTarget::new(&uri, invocation).map(Some)
 }
 
 impl HttpTarget {
+    /// The API at `uri`. The switches of `invocation` and the environment complete its credentials.
+    pub(super) fn new(uri: &str, invocation: &Invocation) -> Result<HttpTarget, Failure> {
+        let (uri, mut options) = split_tls_options(uri)?;
+        let address = parse(uri)?;
+        let explicit = invocation.option("username").map(str::to_owned);
+        let user = explicit
+            .or(address.user)
+            .ok_or_else(|| bad("no user name: put it in --uri, or pass --username"))?;
+        let password = match invocation.option("password-file") {
+            Some(path) => read_password_file(path)?,
+            None => address
+                .password
+                .or_else(|| std::env::var(PASSWORD_VARIABLE).ok())
+                .ok_or_else(|| {
+                    bad(format!(
+                        "no password: set {PASSWORD_VARIABLE}, pass --password-file, or put it in \
+                     --uri"
+                    ))
+                })?,
+        };
+        let ca = invocation
+            .option("cacert")
+            .map(PathBuf::from)
+            .or(options.ca_file);
+        options.ca_file = ca.or_else(|| std::env::var_os(CA_VARIABLE).map(PathBuf::from));
+        let tls = if address.tls {
+            Some(Connector::load_blocking(&options).map_err(bad)?)
+        } else {
+            None
+        };
+        let server = Server {
+            host: address.host,
+            port: address.port,
+            tls,
+            user,
+            password,
+        };
+        Ok(HttpTarget {
+            server,
+            prefix: address.prefix,
+            ca_file: options.ca_file,
+        })
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.server.port
+    }
+
+    /// Puts into the parts of the API's URL the password and the CA file that came from elsewhere.
+    pub(super) fn complete(&self, parts: &mut Parts) {
+        let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        parts.password = Some(encoded(&self.server.password));
+        if let Some(path) = &self.ca_file {
+            parts.query += &format!("&cacertfile={}", encoded(&path.to_string_lossy()));
+        }
+    }
+
     /// The base URL without credentials.
     pub fn address(&self) -> String {
         let Server {
@@ -244,7 +265,11 @@ impl HttpTarget {
             429 => (exit::TEMPORARY, "too many requests"),
             _ => (exit::SOFTWARE, "the request failed"),
         };
-        let text = format!("{}: {what} ({status}): {reason}", self.address());
+        let advice = match reason.as_str() {
+            "Not management user" => ". The user needs a tag, at least `management`",
+            _ => "",
+        };
+        let text = format!("{}: {what} ({status}): {reason}{advice}", self.address());
         Failure::new(code, text)
     }
 }
@@ -302,7 +327,11 @@ mod tests {
             password: "secret".to_owned(),
         };
         let prefix = "/rabbit".to_owned();
-        HttpTarget { server, prefix }
+        HttpTarget {
+            server,
+            prefix,
+            ca_file: None,
+        }
     }
 
     /// Sends a request to a server that answers with `response` and closes the connection.

@@ -1,8 +1,9 @@
 //! Selects the target node and sends it one request.
 //!
 //! A local node is reached through its control socket, with the inter-node port as a fallback.
-//! `--uri` selects a node's HTTP API instead.
+//! `--uri` or `LEVERET_URL` selects a node's HTTP API instead.
 
+pub(crate) mod broker_url;
 mod http;
 mod inter_node;
 mod local;
@@ -12,12 +13,12 @@ mod socket;
 use std::time::Duration;
 
 use crate::args::Invocation;
-use crate::protocol::{Failure, Reply, Request};
+use crate::protocol::{Failure, Reply, Request, exit};
 use crate::tools::Tool;
-use http::HttpTarget;
+use broker_url::BrokerUrl;
+use http::{HttpTarget, URI_VARIABLE};
 use local::LocalTarget;
 
-pub(crate) use http::URI_VARIABLE;
 pub use local::DATA_VARIABLE;
 pub(crate) use local::SOCKET_VARIABLE;
 pub use socket::short_socket_path;
@@ -27,6 +28,16 @@ pub fn has_explicit_target(invocation: &Invocation) -> bool {
     ["socket", "data-dir", "uri"]
         .iter()
         .any(|name| invocation.has(name))
+}
+
+/// The node that `RABBITMQ_NODENAME` names, unless something else locates the node.
+pub(crate) fn node_of_environment(tool: Tool, invocation: &Invocation) -> Option<String> {
+    let is_located = has_explicit_target(invocation)
+        || std::env::var_os(URI_VARIABLE).is_some()
+        || BrokerUrl::for_command(tool, invocation).is_some();
+    std::env::var("RABBITMQ_NODENAME")
+        .ok()
+        .filter(|_| !is_located)
 }
 
 /// The node that receives the request.
@@ -44,6 +55,12 @@ impl Target {
     /// # Errors
     /// Fails if the URI or its credentials are invalid, or if `rabbitmq-env.conf` cannot be run.
     pub fn of(tool: Tool, invocation: &Invocation) -> Result<Target, Failure> {
+        if let Some(url) = BrokerUrl::for_command(tool, invocation) {
+            let url = url
+                .http()
+                .map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
+            return HttpTarget::new(&url, invocation).map(Target::Http);
+        }
         Ok(match http::from_invocation(invocation)? {
             Some(http) => Target::Http(http),
             None => Target::Local(LocalTarget::of(tool, invocation)?),

@@ -24,8 +24,8 @@ const ABSENT: &[(&[Tool], &str, &str)] = &[
     (
         &[Ctl],
         "rename_cluster_node",
-        "a node cannot be renamed: run forget_cluster_node, then let it join under the new name \
-         with an empty data directory",
+        "a node cannot be renamed: add an empty node under the new name, wait until check_mirrors \
+         passes, and then remove the old one with forget_cluster_node",
     ),
     (
         &[Ctl],

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_bytes::{GroupId, QueueId};
-use leveret_stats::{DAY_SAMPLES_MAX, Series};
+use leveret_stats::{DAY_SAMPLES_MAX, MessageStats, Series};
 use rustc_hash::FxHashMap;
 
-use super::{Messages, QUEUE_SAMPLES_MAX, QueueSample, with_depths};
+use super::{Messages, QUEUE_SAMPLES_MAX, QueueLoad, QueueSample, with_depths};
 use crate::queue_figures::{Cursors, GroupChanges, SampledFigures};
 
 /// The histories that one sampling thins although their queues may not have changed. They would
@@ -194,6 +194,30 @@ impl Histories {
     /// All series. Their values are valid, but their rates may be those of an earlier sampling.
     pub(super) fn iter(&self) -> impl Iterator<Item = (QueueId, &Messages)> {
         self.by_queue.iter().map(|(id, queue)| (*id, &queue.series))
+    }
+
+    /// The load of each queue that had messages or traffic at the last sampling.
+    pub(super) fn loads(&self) -> FxHashMap<QueueId, QueueLoad> {
+        let [_, sampled_ms] = self.samplings;
+        let index = |name| MessageStats::NAMES.iter().position(|known| *known == name);
+        let counters = ["publish", "deliver_get", "ack"].map(index);
+        let load = |queue: &History| {
+            // The last sampling has visited every queue that has changed.
+            let is_current = queue.sampled_ms == sampled_ms;
+            let rate = |at: Option<usize>| {
+                at.filter(|_| is_current)
+                    .map_or(0.0, |at| queue.series.rate(at).max(0.0))
+            };
+            let QueueSample { ready, unacked, .. } = queue.last();
+            QueueLoad {
+                ready,
+                unacked,
+                rates: counters.map(rate),
+            }
+        };
+        let all = self.by_queue.iter().map(|(id, queue)| (*id, load(queue)));
+        all.filter(|(_, load)| *load != QueueLoad::default())
+            .collect()
     }
 
     /// A queue's last reported values, and the time of that report.

@@ -43,6 +43,10 @@ impl Handshake {
 /// The client property in which an in-process client names its virtual host before the login.
 const VHOST_PROPERTY: &str = "leveret.vhost";
 
+/// The connection name of Leveret's CLI. After its login, it gets the node's ports in a reserved
+/// field of connection.open-ok.
+const COMMAND_LINE: &str = "leveret command line";
+
 /// The maximum frame size until connection.tune-ok.
 pub(super) fn initial_frame_max(client: &ClientSession) -> u32 {
     let config = client.config();
@@ -299,6 +303,11 @@ impl Connection {
         if self.core.client.principal().is_mover && handshake.has_capability("leveret.bcc") {
             self.core.client.deliver_hidden_keys();
         }
+        let mut open_ok = ConnectionOpenOk::default();
+        if handshake.client_name.as_deref() == Some(COMMAND_LINE) {
+            let ports = self.core.client.ports();
+            open_ok.known_hosts = ports.as_str().try_into().unwrap_or_default();
+        }
         self.handshake = None;
         // A mover would lose the omitted headers for good.
         if !self.core.client.principal().is_mover && !is_in_process && self.core.frame_max != 0 {
@@ -308,7 +317,7 @@ impl Connection {
         if self.core.client.principal().is_mover && self.core.frame_max != 0 {
             self.core.frame_slack = 64 << 10;
         }
-        self.core.send(0, ConnectionOpenOk::default());
+        self.core.send(0, open_ok);
         self.phase = Phase::Running;
         Ok(())
     }

@@ -90,11 +90,12 @@ impl Caller {
         }
     }
 
-    /// The user of a CLI command that waits for its job. The job ends if the command does.
-    pub fn attending_operator() -> Caller {
+    /// Says whether the caller is a CLI command that waits for its job. The job then ends if the
+    /// command does.
+    pub fn attending(self, is_attending: bool) -> Caller {
         Caller {
-            is_attending: true,
-            ..Caller::operator()
+            is_attending,
+            ..self
         }
     }
 

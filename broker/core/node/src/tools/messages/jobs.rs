@@ -217,10 +217,12 @@ impl Jobs {
     }
 
     /// Notes that a command still waits for a job of this node, and returns the job's status.
-    pub fn attend(&self, id: &str) -> Option<Value> {
+    /// No permission is checked, so a user finds only its own jobs.
+    pub fn attend(&self, caller: &Caller, id: &str) -> Option<Value> {
         let all = self.all.lock();
         let mut statuses = all.iter().map(|(_, status)| status.lock());
-        let mut status = statuses.find(|status| status.id == id)?;
+        let is_own = |status: &Status| caller.is_operator() || status.user == caller.name;
+        let mut status = statuses.find(|status| status.id == id && is_own(status))?;
         status.attended_at = Some(leveret_host::now());
         Some(json!(*status))
     }

@@ -121,7 +121,7 @@ impl Messages {
         // This needs no metadata, so an election does not make a waiting caller look absent.
         if caller.is_attending
             && operation == "job"
-            && let Some(status) = self.jobs.attend(&parse::<String>(request)?)
+            && let Some(status) = self.jobs.attend(caller, &parse::<String>(request)?)
         {
             return Ok(status);
         }
