@@ -9,6 +9,7 @@ mod forward;
 mod handlers;
 mod long_lists;
 pub(crate) mod peers;
+pub(crate) mod plans;
 mod readiness;
 mod remote;
 mod socket;

@@ -28,7 +28,7 @@ const HANDLERS: &[Handler] = leveret_node::handlers! {
         query::RecentLog, query::Logins, query::ForgetLogins, query::ForgetSamples, query::Trace,
         query::Traces, doctor::Probe, doctor::Service, doctor::QueueSymptoms,
         cluster_wide::CommandPart, connections::CloseAll, node_details::WholeNode,
-        version_10::NodeDetails,
+        version_10::NodeDetails, query::FinishedShovels,
     ];
     EndProcess, |node| node => [NextPart];
 };

@@ -14,9 +14,10 @@ use leveret_management::{
     Calls, Cluster, Commands, Connections, Cursors, GroupChanges, ImportReport, Links, LocalNode,
     LogLine, LogQuery, Messages, Metadata, Peek, Queues, Reach, Streams, TraceRequest, Traffic,
 };
-use leveret_node::Node;
 use leveret_node::admin::StopRisk;
 use leveret_node::messages::Caller;
+use leveret_node::{Node, Requester};
+use leveret_stats::plan::{Plan, Rehearsal, Selection};
 use leveret_stats::{
     ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, ExchangeReport, Exchanges,
     LoginReport, Logins, Look, MessageStats, NodeReport, NodeTotals, Place, QueueActivity,
@@ -73,22 +74,43 @@ impl Metadata for NodeSubjects {
         self.wait(durable)
     }
 
-    fn preview_policy(
+    fn plan(
         &self,
-        command: &leveret_topology::Command,
-    ) -> Result<serde_json::Value, Refusal> {
-        let preview = leveret_node::PolicyPreview::of(self.node.admin(), command)?;
-        Ok(serde_json::json!(preview))
+        user: &str,
+        vhosts: Option<&[String]>,
+        request: &mut dyn FnMut(&Arc<dyn Rehearsal>) -> bool,
+    ) -> Option<Plan> {
+        let requester = Requester {
+            user: Some(user),
+            vhosts,
+        };
+        let request = |rehearsal: &Arc<dyn Rehearsal>| request(rehearsal).then_some(()).ok_or(());
+        crate::admin::plans::plan(&self.node, requester, request).ok()
     }
 
-    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<ImportReport, String> {
+    fn drops_of(&self, command: &Command) -> u64 {
+        self.node.admin().drops_of([command])
+    }
+
+    fn import(
+        &self,
+        file: &[u8],
+        vhost: Option<&str>,
+        user: &str,
+        rehearsal: Option<&dyn Rehearsal>,
+    ) -> Result<ImportReport, String> {
         let definitions = self.node.definitions();
-        let (imported, warnings) = definitions.import_with_warnings(file, vhost, Some(user))?;
+        let plan = definitions.plan(file, vhost, Some(user))?;
+        let commands = plan.steps.iter().map(|step| &step.command);
+        let dropped = rehearsal.map_or_else(|| self.node.admin().drops_of(commands), |_| 0);
+        let (imported, warnings) = definitions.run(plan, rehearsal)?;
         self.wait(imported.durable)
             .map_err(|refusal| refusal.text)?;
         Ok(ImportReport {
             objects: imported.count,
             changed: imported.changed,
+            replaced: imported.replaced,
+            dropped,
             default_passwords: imported.default_passwords,
             warnings,
         })
@@ -329,6 +351,11 @@ impl Messages for NodeSubjects {
         queries::peek(&self.node, queue, peek)
     }
 
+    fn purge(&self, queue: &QueueInfo, selection: &Selection) -> Result<u64, Refusal> {
+        let purged = self.node.admin().purge(queue, Some(selection));
+        purged.map_err(|error| Refusal::new(ReplyCode::InternalError, error.to_string()))
+    }
+
     fn run_tool(
         &self,
         request: &leveret_management::MessageRequest<'_>,
@@ -485,6 +512,10 @@ impl Traffic for NodeSubjects {
 impl Links for NodeSubjects {
     fn shovels(&self, reach: Reach) -> Vec<ShovelReport> {
         queries::rows(&self.node, reach, &query::Shovels)
+    }
+
+    fn finished_shovels(&self) -> Vec<ShovelReport> {
+        self.node.ask_all(&query::FinishedShovels).concat()
     }
 
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool {

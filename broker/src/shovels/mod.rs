@@ -10,6 +10,7 @@
 mod check;
 pub(crate) mod configured;
 mod events;
+pub(crate) mod finished;
 mod host;
 
 pub use check::check;
@@ -295,6 +296,11 @@ fn spawn_shovel(
             let value = value.clone();
             leveret_host::spawn(async move {
                 if shovel.run().await == End::Done {
+                    let is_own =
+                        |report: &ShovelReport| vhost == *report.vhost && name == *report.name;
+                    if let Some(report) = reports(&node).into_iter().find(is_own) {
+                        finished::keep(&node, report);
+                    }
                     clear(node, vhost, name, value).await;
                 }
             })

@@ -118,6 +118,12 @@ leveret_node::queries! {
         Some(crate::shovels::reports(node))
     }
 
+    /// The shovels that have recently ended on the node.
+    pub(crate) struct FinishedShovels;
+    fn answer(&self, node: &Node) -> Option<Vec<ShovelReport>> {
+        Some(crate::shovels::finished::reports(node))
+    }
+
     /// Restarts the shovel with this virtual host and name. Says whether the node runs it.
     pub(crate) struct RestartShovel(pub String, pub String);
     fn answer(&self, node: &Node) -> Option<bool> {

@@ -84,3 +84,13 @@ def test_random_policies_have_the_previewed_outcome(pytestconfig, tmp_path, coun
                 command = "set_policy", "--priority", str(ord(name)), name, pattern, json.dumps(chance.choice(definitions))
             moved += len(preview_and_apply(chance.choice(cluster.nodes), chance.choice(cluster.nodes), *command)["moves"])
     assert moved > len(QUEUES)
+
+
+def test_move_of_a_queue_without_a_leader_waits_and_has_no_size(pytestconfig, tmp_path):
+    with closing(Cluster(pytestconfig.getoption("--binary"), tmp_path, 3, **{"cluster.queue_groups": 2})) as cluster:
+        first, second, _ = cluster.start().nodes
+        ctl(first, "set_policy", "one", "^q", json.dumps({"ha-mode": "nodes", "ha-params": [name_of(second)]}))
+        opened(first)[1].queue_declare("q", durable=True)
+        second.kill()
+        [move] = json.loads(ctl(first, "set_policy", "one", "^q", '{"ha-mode": "all"}', "--dry-run", "--formatter", "json", code=1))["moves"]
+        assert move["bytes"] is None and name_of(second) in move["waits_for"]

@@ -39,9 +39,9 @@ mod startup;
 mod tools;
 mod wiring;
 
-pub use admin::dry_run::{DryRun, Extent, QueueLoss};
 pub use admin::moves::{PlannedMove, QueueMoves};
-pub use admin::policy_preview::PolicyPreview;
+pub use admin::plan::Requester;
+pub use admin::plan::nodes::DryRun;
 pub use admin::queues::check_delete;
 pub use admin::redundancy::MirrorReport;
 pub use base::Base;

@@ -21,6 +21,7 @@ mod login_throttle;
 mod logins;
 mod message_keys;
 mod old_passwords;
+pub mod plan;
 mod protocol;
 mod queue;
 mod reports;

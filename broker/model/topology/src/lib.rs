@@ -81,7 +81,7 @@ pub use defaults::{DEFAULT_PASSWORD, DefaultContent, GUEST};
 pub use definitions::{
     DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, OMITTED_FIELD,
     RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections, arguments_from_json, arguments_to_json,
-    hide_passwords, keep_passwords, loses_password, table_from_json,
+    hide_passwords, keep_passwords, loses_password, needs_password, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, belongs_to_exchange, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};

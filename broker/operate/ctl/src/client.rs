@@ -181,6 +181,9 @@ fn execute(
     let limit = timeout(invocation, verb);
     let mut reply = match request.verb.as_str() {
         dry_run::COMMAND => dry_run::run(&target, &request, limit),
+        _ if request.option(dry_run::PLAN.name).is_some() => {
+            send_if_known(dry_run::PLAN_PROBE, &target, &request, limit)
+        }
         "change_password" if request.flag("keep-old") => {
             send_if_known("list_old_password_clients", &target, &request, limit)
         }

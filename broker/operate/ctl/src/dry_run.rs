@@ -1,16 +1,20 @@
-//! `--dry-run` of the commands that lose messages or change a policy.
+//! `--dry-run` and `--plan` of the commands that can destroy something.
 //!
 //! A node ignores switches that it does not know, so an older node would run the command itself.
 //! The client therefore sends a command of its own, which such a node refuses.
 
 use std::time::Duration;
 
-use crate::args::{Switch, flag};
+use crate::args::{Switch, flag, text};
 use crate::protocol::{Answer, Failure, Output, Reply, Request, exit};
 use crate::transport::{NoReply, Target, send};
 
 pub(crate) const DRY_RUN: Switch = flag("dry-run");
+pub(crate) const PLAN: Switch = text("plan");
+pub(crate) const ALLOW_GROWTH: Switch = flag("allow-growth");
 pub(crate) const COMMAND: &str = "dry_run";
+/// A command that does nothing, and that only a node which obeys [`PLAN`] knows.
+pub(crate) const PLAN_PROBE: &str = "check_plans";
 
 /// Turns a request with `--dry-run` into [`COMMAND`], whose first argument is the command's name.
 pub(crate) fn rewrite(request: &mut Request) {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::call::Call;
-use crate::handlers::policies::has_dry_run;
+use crate::plans::has_plan;
 use crate::reply::{Failure, Reply, Result};
 use crate::text;
 
@@ -62,7 +62,7 @@ fn command(body: &[u8]) -> Option<Action> {
 pub(crate) fn run(call: &Call, handler: impl FnOnce() -> Option<Result>) -> Option<Result> {
     let route = call.route;
     let trail = call.api.node.audit();
-    let is_dry_run = has_dry_run(call.method, route) && call.guard("dry_run").unwrap_or(false);
+    let is_dry_run = has_plan(call.method, route) && call.guard("dry_run").unwrap_or(false);
     if is_dry_run || !is_audited(call.method, route) {
         return handler();
     }

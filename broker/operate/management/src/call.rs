@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_config::ApiStatistics;
+use leveret_stats::plan::{Harm, Rehearsal, Selection};
 use leveret_stats::{INTERVAL_MS, Range, Ranges, Window};
-use leveret_topology::{Command, Expectation, HashingAlgorithm, Topology, VHost};
+use leveret_topology::{Command, Expectation, HashingAlgorithm, QueueInfo, Topology, VHost};
 use parking_lot::{Mutex, RwLockReadGuard};
 use serde_json::{Map, Value};
 use tokio::runtime::Handle;
@@ -45,6 +46,12 @@ pub struct Call {
     pub condition: Option<Condition>,
     /// The same for the metadata, until the first command takes it.
     pub expectation: Mutex<Option<Expectation>>,
+    /// The plan that the user has confirmed.
+    pub confirmed: Option<Harm>,
+    /// Takes the handler's changes in place of the node, while the request is planned.
+    pub rehearsal: Option<Arc<dyn Rehearsal>>,
+    /// The messages that the handler has taken from their queues.
+    pub dropped: Mutex<Option<u64>>,
     /// The body.
     pub body: Bytes,
     /// The runtime for async work.
@@ -59,9 +66,66 @@ impl std::fmt::Debug for Call {
 }
 
 impl Call {
-    /// The metadata.
+    /// The metadata, with the changes of the rehearsal if there is one.
     pub fn topology(&self) -> RwLockReadGuard<'_, Topology> {
-        self.api.metadata.topology()
+        let rehearsal = self.rehearsal.as_ref();
+        rehearsal.map_or_else(
+            || self.api.metadata.topology(),
+            |rehearsal| rehearsal.topology(),
+        )
+    }
+
+    /// The same request, for a run that changes nothing.
+    pub(crate) fn rehearsing(&self, rehearsal: &Arc<dyn Rehearsal>) -> Call {
+        Call {
+            api: Arc::clone(&self.api),
+            caller: self.caller.clone(),
+            path: self.path.clone(),
+            params: self.params.clone(),
+            query: self.query.clone(),
+            reason: self.reason.clone(),
+            expectation: Mutex::default(),
+            confirmed: None,
+            rehearsal: Some(Arc::clone(rehearsal)),
+            dropped: Mutex::default(),
+            body: self.body.clone(),
+            runtime: self.runtime.clone(),
+            ..*self
+        }
+    }
+
+    /// The confirmed plan, unless the user has also accepted what arrives after it.
+    pub(crate) fn bound(&self) -> Option<&Harm> {
+        let allows_growth = self.guard("allow_growth").unwrap_or(false);
+        self.confirmed.as_ref().filter(|_| !allows_growth)
+    }
+
+    /// The messages of a queue to which the request is restricted.
+    pub(crate) fn selection(&self, queue: &QueueInfo) -> Option<&Selection> {
+        self.bound()?.selection(queue.id)
+    }
+
+    /// Counts messages that the request has taken from their queues.
+    pub(crate) fn note_dropped(&self, messages: u64) {
+        *self.dropped.lock().get_or_insert(0) += messages;
+    }
+
+    /// Runs `change`, which applies `command`, and counts the messages that go with it.
+    pub(crate) fn counting_drops<T, E>(
+        &self,
+        command: &Command,
+        change: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        // A confirmed request has the count in its plan.
+        let dropped = self
+            .confirmed
+            .is_none()
+            .then(|| self.api.metadata.drops_of(command));
+        let changed = change()?;
+        if let Some(dropped @ 1..) = dropped {
+            self.note_dropped(dropped);
+        }
+        Ok(changed)
     }
 
     /// A path parameter; empty if the route lacks it.
@@ -253,10 +317,24 @@ impl Call {
     /// # Errors
     /// The errors of `work`, 401 if the user cannot access the virtual host, and 503 on a timeout.
     pub fn channel<T>(&self, work: impl AsyncFnOnce(&mut Channel) -> Result<T>) -> Result<T> {
+        self.channel_in(self.vhost(), work)
+    }
+
+    /// Checks that [`Self::channel_in`] would let the user into a virtual host.
+    pub(crate) fn enter(&self, vhost: &str) -> Result<()> {
+        self.channel_in(vhost, async |_| Ok(()))
+    }
+
+    /// Like [`Self::channel`], in any virtual host.
+    pub(crate) fn channel_in<T>(
+        &self,
+        vhost: &str,
+        work: impl AsyncFnOnce(&mut Channel) -> Result<T>,
+    ) -> Result<T> {
         let login = Login::User(&self.caller.login_name, &self.caller.password);
         let result = self.api.blocked.block_on(&self.runtime, async {
             let dial = |trusted| self.api.connections.dial(Some(self.caller.peer), trusted);
-            let opened = Channel::connect(&dial, login, self.vhost()).await;
+            let opened = Channel::connect(&dial, login, vhost).await;
             let mut channel = opened.map_err(|closed| match closed {
                 Closed::ByServer(530 | 403, _) => Failure::not_authorised("Access refused."),
                 Closed::ByServer(_, text) => Failure::new(503, "service_unavailable", text),
@@ -281,12 +359,20 @@ impl Call {
 /// The backend of an HTTP request. Its first command carries the request's condition.
 impl Backend for &Call {
     fn topology(&self) -> RwLockReadGuard<'_, Topology> {
-        self.api.metadata.topology()
+        Call::topology(self)
+    }
+
+    fn is_rehearsal(&self) -> bool {
+        self.rehearsal.is_some()
     }
 
     fn commit(&self, command: Command) -> Result<(), OperationError> {
+        if let Some(rehearsal) = &self.rehearsal {
+            return Ok(rehearsal.apply(&command).map(drop)?);
+        }
         let expectation = self.expectation.lock().take();
-        match self.api.metadata.commit(&command, expectation.as_ref()) {
+        let commit = || self.api.metadata.commit(&command, expectation.as_ref());
+        match self.counting_drops(&command, commit) {
             Err(refusal) if expectation.is_some() && refusal.reply_code == Expectation::UNMET => {
                 Err(OperationError::Changed(refusal))
             }

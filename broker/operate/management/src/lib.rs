@@ -38,6 +38,7 @@ mod operations;
 mod page;
 mod pattern;
 mod phash2;
+mod plans;
 mod queue_figures;
 mod rates;
 mod recent_log;

@@ -6,7 +6,7 @@ use crate::handlers::{
     absent, access, bindings, cluster, connections, ctl, definitions, doctor, exchanges, health,
     limits, messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
 };
-use crate::handlers::{calls, federation, memory, message_tools, streams};
+use crate::handlers::{calls, federation, memory, message_tools, queue_removal, streams};
 use crate::login::Access::{
     self, Admin, Any, Form, GlobalParameters, Monitor, Policies, Vhost, VhostVisible,
 };
@@ -254,10 +254,12 @@ routes! {
     "/queues/{vhost}/{queue}" => [
         get(Vhost, queues::get, "A queue"),
         put(Vhost, queues::put, "Declares a queue"),
-        delete(Vhost, queues::delete, "Deletes a queue"),
+        delete(Vhost, queue_removal::delete, "Deletes a queue"),
     ],
     "/queues/{vhost}/{queue}/bindings" => [get(Vhost, bindings::of_queue, "Bindings of a queue")],
-    "/queues/{vhost}/{queue}/contents" => [delete(Vhost, queues::purge, "Purges a queue")],
+    "/queues/{vhost}/{queue}/contents" => [delete(Vhost, queue_removal::purge, "Purges a queue")],
+    "/bulk/queues/delete" => [post(Any, queue_removal::bulk_delete, "Deletes up to 100 queues; needs the permissions for each")],
+    "/bulk/queues/purge" => [post(Any, queue_removal::bulk_purge, "Purges up to 100 queues; needs the permissions for each")],
     "/queues/{vhost}/{queue}/get" => [post(Vhost, messages::get, "Fetches messages")],
     "/queues/{vhost}/{queue}/peek" => [get(Vhost, messages::peek, "Messages that wait, which stay as they are")],
     "/queues/{vhost}/{queue}/messages/search" => [post(Vhost, message_tools::search, "Finds waiting messages, and changes nothing")],

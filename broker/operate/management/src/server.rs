@@ -35,7 +35,7 @@ use crate::metrics::{self, Scope};
 use crate::reply::{Failure, blocking, empty, json_response};
 use crate::routes::{ROUTES, Route};
 use crate::shares::{CONNECTIONS_MAX, Permit, Seat};
-use crate::{audit, external, openapi, page, restrictions, text};
+use crate::{audit, external, openapi, page, plans, restrictions, text};
 
 /// Maximum size of a request body, unless `management.http.max_body_size` is set.
 pub(crate) const BODY_BYTES_MAX: usize = 20_000_000;
@@ -62,15 +62,27 @@ impl Http {
     pub fn api(api: &Arc<Api>, config: &HttpConfig) -> Http {
         let mut router = Router::new();
         for route in ROUTES {
-            let api = Arc::clone(api);
-            let handler = move |params: RawPathParams, request: Request| {
-                let params = params
-                    .iter()
-                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                    .collect();
-                answer(Arc::clone(&api), route, params, request)
+            let handler = |is_dry_run| {
+                let api = Arc::clone(api);
+                any(move |params: RawPathParams, request: Request| {
+                    let params = params
+                        .iter()
+                        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                        .collect();
+                    answer(Arc::clone(&api), route, params, is_dry_run, request)
+                })
             };
-            router = router.route(&format!("/api{}", route.path), any(handler));
+            router = router.route(&format!("/api{}", route.path), handler(false));
+            if route
+                .ops
+                .iter()
+                .any(|op| plans::has_plan(op.method, route.path))
+            {
+                router = router.route(
+                    &format!("{}{}", plans::DRY_RUN_PATH, route.path),
+                    handler(true),
+                );
+            }
         }
         let rules = Arc::new(api.config().restrictions.api.clone());
         let guard = rules.reference_needs_login.then(|| Arc::clone(api));
@@ -318,6 +330,7 @@ async fn answer(
     api: Arc<Api>,
     route: &'static Route,
     params: Vec<(String, String)>,
+    is_dry_run: bool,
     request: Request,
 ) -> Response<Body> {
     let allowed = |status| {
@@ -357,7 +370,10 @@ async fn answer(
         return reject("", Failure::new(403, "forbidden", reason));
     }
     let path = request.uri().path().to_owned();
-    let query = text::query(request.uri().query().unwrap_or_default());
+    let mut query = text::query(request.uri().query().unwrap_or_default());
+    if is_dry_run {
+        query.insert(0, ("dry_run".to_owned(), "true".to_owned()));
+    }
     let statistics = statistics_of(&request);
     // Authenticate before reading any body other than a short login form.
     let rules = &api.config().restrictions.api;
@@ -422,6 +438,10 @@ async fn answer(
         Ok(condition) => condition,
         Err(failure) => return reject(&user, failure),
     };
+    let confirmed = match plans::confirmed(&headers) {
+        Ok(confirmed) => confirmed,
+        Err(failure) => return reject(&user, failure),
+    };
     let call = Call {
         api,
         caller,
@@ -429,6 +449,9 @@ async fn answer(
         route: route.path,
         condition,
         expectation: Default::default(),
+        confirmed,
+        rehearsal: None,
+        dropped: Default::default(),
         path,
         params,
         query,
@@ -465,7 +488,8 @@ async fn handle(
         let work = move || {
             let tag = conditions::tag(&shared);
             let attempt = || {
-                let reply = conditions::prepare(&shared).and_then(|()| handler(&shared));
+                let reply =
+                    conditions::prepare(&shared).and_then(|()| plans::run(&shared, handler));
                 let runs_again =
                     shared.caller.has_unresolved() && (shared.method == "GET" || reply.is_err());
                 (!runs_again).then_some(reply)
@@ -477,6 +501,9 @@ async fn handle(
             let mut response = reply?.into_response_with(permit);
             if let Some(tag) = tag {
                 response.headers_mut().insert(header::ETAG, tag);
+            }
+            if let Some(dropped) = plans::dropped(&shared) {
+                response.headers_mut().insert(plans::DROPPED, dropped);
             }
             Ok(Some(response))
         };

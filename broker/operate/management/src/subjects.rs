@@ -11,6 +11,7 @@ use std::sync::Arc;
 use leveret_bytes::{GroupId, NodeId, QueueId};
 use leveret_calls::{Metrics, Summary};
 use leveret_config::Config;
+use leveret_stats::plan::{Plan, Rehearsal, Selection};
 use leveret_stats::{
     AccountReport, ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, DamageReport,
     DedupReport, DedupTotals, ExchangeReport, Exchanges, GroupCondition, Histogram, JournalSpace,
@@ -66,6 +67,10 @@ pub struct ImportReport {
     pub objects: usize,
     /// The number of those that were created or changed.
     pub changed: usize,
+    /// The objects that get another value. Only a rehearsal lists them.
+    pub replaced: Vec<String>,
+    /// The messages that the file's policies have dropped.
+    pub dropped: u64,
     /// A line for each user who has got the default password.
     pub default_passwords: Vec<String>,
     /// A line for each part of the file that did not take effect as written.
@@ -78,11 +83,25 @@ pub trait Metadata: Send + Sync {
     fn topology(&self) -> RwLockReadGuard<'_, Topology>;
     /// Applies a command if `expectation` holds, and waits until it is durable.
     fn commit(&self, command: &Command, expectation: Option<&Expectation>) -> Result<(), Refusal>;
-    /// What a command that sets or deletes a policy would do, in the API's format.
-    fn preview_policy(&self, command: &Command) -> Result<Value, Refusal>;
+    /// The plan of what `request` does to the rehearsal, or `None` if that returns false. The plan is
+    /// for `user`, and names only the links of `vhosts` if they are given.
+    fn plan(
+        &self,
+        user: &str,
+        vhosts: Option<&[String]>,
+        request: &mut dyn FnMut(&Arc<dyn Rehearsal>) -> bool,
+    ) -> Option<Plan>;
+    /// The number of messages that a command would take from their queues at once.
+    fn drops_of(&self, command: &Command) -> u64;
     /// Imports definitions, whole or into one virtual host. `user` gets all permissions in new
     /// virtual hosts. On an error, the objects before the refused one are imported.
-    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<ImportReport, String>;
+    fn import(
+        &self,
+        file: &[u8],
+        vhost: Option<&str>,
+        user: &str,
+        rehearsal: Option<&dyn Rehearsal>,
+    ) -> Result<ImportReport, String>;
     /// Checks that a user may set a parameter. A shovel must be valid, and the user must have
     /// access to the virtual hosts that it names.
     fn check_parameter(&self, command: &Command, actor: &Actor<'_>) -> Result<(), Refusal>;
@@ -212,6 +231,8 @@ pub trait Messages: Send + Sync {
     /// Reads ready messages in the API's format without changing the queue. Returns `None` if no
     /// leader responds or the read fails.
     fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<Value>>;
+    /// Removes the waiting messages that a plan has counted, and returns their number.
+    fn purge(&self, queue: &QueueInfo, selection: &Selection) -> Result<u64, Refusal>;
     /// Runs one of the message tools.
     fn run_tool(&self, request: &MessageRequest<'_>) -> Result<Value, Refusal>;
     /// The message account of a queue, or else the total, over all nodes.
@@ -288,6 +309,8 @@ pub trait Traffic: Send + Sync {
 pub trait Links: Send + Sync {
     /// The shovels.
     fn shovels(&self, reach: Reach) -> Vec<ShovelReport>;
+    /// The shovels that have recently ended by themselves, on all nodes.
+    fn finished_shovels(&self) -> Vec<ShovelReport>;
     /// Restarts a shovel. Returns false if no responding node runs it.
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool;
     /// The federation links.

@@ -2,8 +2,10 @@
 
 use leveret_ctl::long_output::write_json_report;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::Node;
+use leveret_node::{ImportError, Node};
+use leveret_stats::plan::Level;
 
+use super::operations::CliBackend;
 use super::{Handled, Result};
 
 /// Exports the definitions. Passwords in parameter URIs are included only with `--secrets`.
@@ -19,22 +21,40 @@ pub fn export(node: &Node, request: &Request) -> Result {
 }
 
 /// Imports definitions. The import is not atomic: items before a rejected one stay.
-pub fn import(node: &Node, request: &Request) -> Result {
+pub fn import(backend: CliBackend<'_>, request: &Request) -> Result {
+    let node = backend.node;
     let file = request.option("definitions").unwrap_or_default().as_bytes();
-    let result = if request.flag("skip-if-unchanged") {
-        node.definitions().import_if_changed(file)
+    let invalid = |why: ImportError| Failure::new(exit::DATA_ERROR, why.to_string());
+    let definitions = node.definitions();
+    let skips_unchanged = request.flag("skip-if-unchanged");
+    let result = if skips_unchanged && definitions.is_unchanged(file) {
+        None
     } else {
-        node.definitions()
-            .import_with_warnings(file, None, None)
-            .map(Some)
+        let plan = definitions.plan(file, None, None).map_err(invalid)?;
+        backend.note_dropped(|| {
+            node.admin()
+                .drops_of(plan.steps.iter().map(|step| &step.command))
+        });
+        let result = if skips_unchanged && backend.rehearsal.is_none() {
+            definitions.run_and_remember(plan, file)
+        } else {
+            definitions.run(plan, backend.rehearsal)
+        };
+        Some(result.map_err(invalid)?)
     };
-    let result = result.map_err(|why| Failure::new(exit::DATA_ERROR, why.to_string()))?;
     let Some((imported, warnings)) = result else {
         return Ok(Output::Message(
             "Skipped the import: the definitions are unchanged.".to_owned(),
         )
         .into());
     };
+    if let Some(rehearsal) = backend.rehearsal {
+        rehearsal.note(&mut |plan| {
+            for warning in &warnings {
+                plan.say(Level::Info, format!("Warning: {warning}"));
+            }
+        });
+    }
     let mut text = "Successfully imported definitions.".to_owned();
     for warning in imported.default_passwords.iter().chain(&warnings) {
         text.push_str("\nWarning: ");

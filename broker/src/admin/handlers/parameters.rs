@@ -6,7 +6,7 @@ use leveret_node::Node;
 use leveret_topology::{Command, Name, SetParameter, hide_passwords};
 use serde_json::{Value, json};
 
-use super::operations::{changed, operations, vhost_to_clear};
+use super::operations::{CliBackend, changed, operations, vhost_to_clear};
 use super::{Result, arg, expect_vhost, json, refused, rows};
 
 fn reject_policy_component(component: &str, what: &str) -> Result<()> {
@@ -19,7 +19,8 @@ fn reject_policy_component(component: &str, what: &str) -> Result<()> {
     Err(Failure::new(exit::UNAVAILABLE, text))
 }
 
-pub fn set(node: &Node, request: &Request) -> Result {
+pub fn set(backend: CliBackend<'_>, request: &Request) -> Result {
+    let node = backend.node;
     let component = arg(request, 0)?;
     reject_policy_component(component, "set")?;
     let vhost = request.vhost();
@@ -33,13 +34,13 @@ pub fn set(node: &Node, request: &Request) -> Result {
     let command = Command::SetParameter(set.clone());
     // A CLI caller has full access, so no user's permissions are checked.
     crate::shovels::check(node, &command, None).map_err(refused)?;
-    changed(operations(node).set_parameter(set))
+    changed(operations(backend).set_parameter(set))
 }
 
-pub fn clear(node: &Node, request: &Request) -> Result {
+pub fn clear(backend: CliBackend<'_>, request: &Request) -> Result {
     let component = arg(request, 0)?;
     reject_policy_component(component, "cleared")?;
-    let vhost = vhost_to_clear(node, request.vhost())?;
+    let vhost = vhost_to_clear(backend, request.vhost())?;
     changed(vhost.clear_parameter(component, arg(request, 1)?))
 }
 

@@ -9,7 +9,10 @@ use super::operations::{CliBackend, as_term, changed, operations, worded};
 use super::{Result, arg, rows};
 
 /// Finds the user and the virtual host. The permission commands do not quote a missing name.
-fn find<'a>(node: &'a Node, request: &Request) -> Result<PermissionsHandle<CliBackend<'a>>> {
+fn find<'a>(
+    node: impl Into<CliBackend<'a>>,
+    request: &Request,
+) -> Result<PermissionsHandle<CliBackend<'a>>> {
     let found = operations(node).permissions(arg(request, 0)?, request.vhost());
     let missing = |code, kind, name| Failure::new(code, format!("{kind} {name} does not exist"));
     found.map_err(|error| match error {
@@ -64,8 +67,8 @@ pub fn set_globally(node: &Node, request: &Request) -> Result {
     warn_of_routes(node, routes)
 }
 
-pub fn clear(node: &Node, request: &Request) -> Result {
-    changed(find(node, request)?.clear())
+pub fn clear(backend: CliBackend<'_>, request: &Request) -> Result {
+    changed(find(backend, request)?.clear())
 }
 
 pub fn set_topic(node: &Node, request: &Request) -> Result {
@@ -74,8 +77,8 @@ pub fn set_topic(node: &Node, request: &Request) -> Result {
     warn_of_routes(node, set.map_err(worded)?)
 }
 
-pub fn clear_topic(node: &Node, request: &Request) -> Result {
-    changed(find(node, request)?.clear_topic(request.arg(1)))
+pub fn clear_topic(backend: CliBackend<'_>, request: &Request) -> Result {
+    changed(find(backend, request)?.clear_topic(request.arg(1)))
 }
 
 pub fn list(node: &Node, request: &Request, kind: PermissionKind) -> Result {

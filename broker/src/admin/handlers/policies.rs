@@ -4,12 +4,12 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::policies_of;
 use leveret_node::Node;
 use leveret_topology::setting::{self, Setting};
-use leveret_topology::{ApplyTo, Command, DeletePolicy, Name, Policy, SetPolicy, Topology, VHost};
+use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, Topology, VHost};
 use serde_json::{Value, json};
 
 use super::checks::{failed, passed};
 use super::moves::naming_shrunk_queues;
-use super::operations::{changed, find_vhost, operations, vhost_to_clear};
+use super::operations::{CliBackend, changed, find_vhost, operations, vhost_to_clear};
 use super::{Result, arg, expect_vhost, json_object, rows};
 
 fn parse_policy(node: &Node, request: &Request, operator: bool) -> Result<SetPolicy> {
@@ -38,32 +38,15 @@ fn parse_policy(node: &Node, request: &Request, operator: bool) -> Result<SetPol
     })
 }
 
-/// The metadata command of a request that sets or clears a policy; `None` for any other request.
-pub(super) fn change_of(node: &Node, request: &Request) -> Result<Option<Command>> {
-    let operator = request.verb.ends_with("_operator_policy");
-    Ok(match request.verb.as_str() {
-        "set_policy" | "set_operator_policy" => {
-            Some(Command::SetPolicy(parse_policy(node, request, operator)?))
-        }
-        "clear_policy" | "clear_operator_policy" => {
-            vhost_to_clear(node, request.vhost())?;
-            Some(Command::DeletePolicy(DeletePolicy {
-                vhost: Name::from(request.vhost()),
-                name: Name::from(arg(request, 0)?),
-                operator,
-            }))
-        }
-        _ => None,
-    })
-}
-
-pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
+pub fn set(backend: CliBackend<'_>, request: &Request, operator: bool) -> Result {
+    let node = backend.node;
     let set = parse_policy(node, request, operator)?;
-    naming_shrunk_queues(node, || changed(operations(node).set_policy(set)))
+    naming_shrunk_queues(node, || changed(operations(backend).set_policy(set)))
 }
 
-pub fn clear(node: &Node, request: &Request, operator: bool) -> Result {
-    let vhost = vhost_to_clear(node, request.vhost())?;
+pub fn clear(backend: CliBackend<'_>, request: &Request, operator: bool) -> Result {
+    let node = backend.node;
+    let vhost = vhost_to_clear(backend, request.vhost())?;
     naming_shrunk_queues(node, || {
         changed(vhost.clear_policy(arg(request, 0)?, operator))
     })

@@ -5,7 +5,7 @@ use leveret_management::OperationError;
 use leveret_node::Node;
 use serde_json::json;
 
-use super::operations::{changed, operations};
+use super::operations::{CliBackend, changed, operations};
 use super::{Result, arg, rows};
 use crate::shovels::COMPONENT;
 use crate::status::query;
@@ -58,9 +58,10 @@ fn not_found(node: &Node, vhost: &str) -> Failure {
     Failure::new(exit::UNAVAILABLE, text)
 }
 
-pub fn delete(node: &Node, request: &Request) -> Result {
+pub fn delete(backend: CliBackend<'_>, request: &Request) -> Result {
+    let node = backend.node;
     let (vhost, name) = (request.vhost(), arg(request, 0)?);
-    let found = operations(node).vhost(vhost);
+    let found = operations(backend).vhost(vhost);
     match found.and_then(|vhost| vhost.clear_parameter(COMPONENT, name)) {
         Err(OperationError::NoVhost(_) | OperationError::NoParameter) => {
             Err(not_found(node, vhost))

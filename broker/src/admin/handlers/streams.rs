@@ -1,18 +1,16 @@
 //! Super streams, stored offsets and the activation of consumers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret_bytes::QueueId;
 use leveret_ctl::SuperStreamOptions;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{OperationError, Partitioning};
 use leveret_node::Node;
 use leveret_node::streams::{StreamAdmin, StreamError};
-use leveret_topology::{QueueInfo, QueueType, SuperStream};
+use leveret_topology::{QueueInfo, QueueType};
 use serde_json::{Value, json};
 
-use super::operations::find_vhost;
+use super::operations::{CliBackend, find_vhost};
 use super::{Result, arg, rows};
 
 fn worded(error: StreamError) -> Failure {
@@ -112,16 +110,8 @@ pub fn add_super_stream(node: &Node, request: &Request) -> Result {
     Ok(Output::Message(format!("Super stream {name} has been created")).into())
 }
 
-/// The streams that `delete_super_stream` would delete.
-pub(super) fn to_delete(node: &Node, request: &Request) -> Result<BTreeSet<QueueId>> {
-    let streams =
-        SuperStream::check_delete(&node.topology(), None, request.vhost(), arg(request, 0)?);
-    let streams = streams.map_err(|refusal| failed(refusal.into()))?;
-    Ok(streams.iter().map(|stream| stream.id).collect())
-}
-
-pub fn delete_super_stream(node: &Node, request: &Request) -> Result {
-    let (name, vhost) = (arg(request, 0)?, find_vhost(node, request.vhost())?);
+pub fn delete_super_stream(backend: CliBackend<'_>, request: &Request) -> Result {
+    let (name, vhost) = (arg(request, 0)?, find_vhost(backend, request.vhost())?);
     vhost.delete_super_stream(name).map_err(failed)?;
     Ok(Output::Message(format!("Super stream {name} has been deleted")).into())
 }

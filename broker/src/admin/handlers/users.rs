@@ -9,7 +9,7 @@ use leveret_stats::LoginReport;
 use leveret_topology::PasswordHash;
 use serde_json::{Map, Value, json};
 
-use super::operations::{as_term, changed, operations, worded};
+use super::operations::{CliBackend, as_term, changed, operations, worded};
 use super::{Result, arg, json_object, rows};
 
 pub fn add(node: &Node, request: &Request) -> Result {
@@ -22,8 +22,8 @@ pub fn add(node: &Node, request: &Request) -> Result {
     changed(operations(node).add_user(arg(request, 0)?, arg(request, 1)?, try_salt()?))
 }
 
-pub fn delete(node: &Node, request: &Request) -> Result {
-    let user = operations(node).user(arg(request, 0)?).map_err(worded)?;
+pub fn delete(backend: CliBackend<'_>, request: &Request) -> Result {
+    let user = operations(backend).user(arg(request, 0)?).map_err(worded)?;
     changed(user.delete())
 }
 
@@ -68,8 +68,10 @@ pub fn set_limits(node: &Node, request: &Request) -> Result {
     changed(result)
 }
 
-pub fn clear_limits(node: &Node, request: &Request) -> Result {
-    let user = operations(node).user(arg(request, 0)?).map_err(as_term)?;
+pub fn clear_limits(backend: CliBackend<'_>, request: &Request) -> Result {
+    let user = operations(backend)
+        .user(arg(request, 0)?)
+        .map_err(as_term)?;
     changed(match arg(request, 1)? {
         "all" => user.clear_limits(),
         limit => user.clear_limit(limit),

@@ -8,7 +8,7 @@ use leveret_topology::VHost;
 use serde_json::json;
 
 use super::listing::{cell_of, mode, pick};
-use super::operations::{changed, find_vhost, operations, vhost_to_clear};
+use super::operations::{CliBackend, changed, find_vhost, operations, vhost_to_clear};
 use super::{Result, arg, expect_vhost, json_object, rows};
 
 /// `add_vhost`: an existing virtual host keeps every attribute that the request does not set.
@@ -41,8 +41,8 @@ pub fn update(node: &Node, request: &Request) -> Result {
     }
 }
 
-pub fn delete(node: &Node, request: &Request) -> Result {
-    changed(find_vhost(node, arg(request, 0)?)?.delete())
+pub fn delete(backend: CliBackend<'_>, request: &Request) -> Result {
+    changed(find_vhost(backend, arg(request, 0)?)?.delete())
 }
 
 pub fn set_tags(node: &Node, request: &Request) -> Result {
@@ -79,8 +79,8 @@ pub fn set_limits(node: &Node, request: &Request) -> Result {
     changed(vhost.replace_limits(json_object(arg(request, 0)?, "limits not a list")?))
 }
 
-pub fn clear_limits(node: &Node, request: &Request) -> Result {
-    let vhost = vhost_to_clear(node, request.vhost())?;
+pub fn clear_limits(backend: CliBackend<'_>, request: &Request) -> Result {
+    let vhost = vhost_to_clear(backend, request.vhost())?;
     changed(vhost.clear_limits())
 }
 

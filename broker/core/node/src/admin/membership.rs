@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::dry_run::DryRun;
+use super::plan::nodes::DryRun;
 use super::{Admin, AdminError};
 use crate::Presence;
 use crate::base::data_dir::{DataDirError, is_member_dir, reset};

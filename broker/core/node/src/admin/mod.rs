@@ -9,7 +9,6 @@
 
 pub(crate) mod accounts;
 pub(crate) mod audit;
-pub(crate) mod dry_run;
 mod error;
 mod groups;
 mod leaders;
@@ -19,7 +18,7 @@ pub(crate) mod moves;
 pub(crate) mod old_passwords;
 mod overview;
 pub(crate) mod peers;
-pub(crate) mod policy_preview;
+pub(crate) mod plan;
 pub(crate) mod queues;
 pub(crate) mod redundancy;
 mod serving;
@@ -62,8 +61,8 @@ pub struct Admin {
     drainer: MemberPart<Drainer>,
     membership: MemberPart<Membership>,
     queue_mover: MemberPart<QueueMover>,
-    /// A preview of a policy copies the metadata, so only one runs at a time.
-    preview_lock: WaitMutex<()>,
+    /// A plan copies the metadata, so only one is made at a time.
+    plan_lock: WaitMutex<()>,
     overview: Overview,
     peers: Arc<Peers>,
     accounts: Accounts,
@@ -103,7 +102,7 @@ impl Admin {
             drainer,
             membership,
             queue_mover,
-            preview_lock: WaitMutex::default(),
+            plan_lock: WaitMutex::default(),
         }
     }
 

@@ -47,15 +47,17 @@ impl MetadataLog {
         }
     }
 
-    /// Whether [`Self::submit_and_wait`] would follow a command with a virtual host's defaults.
-    pub(crate) fn adds_vhost_defaults(&self, command: &Command) -> bool {
+    /// The defaults of a new virtual host, with which [`Self::submit_and_wait`] follows a command.
+    pub(crate) fn defaults_after(&self, command: &Command) -> Vec<Command> {
         let vhost = self.new_vhost(command);
-        vhost.is_some_and(|vhost| !self.rules.vhost_defaults(&self.base, vhost).is_empty())
+        vhost.map_or_else(Vec::new, |vhost| {
+            self.rules.vhost_defaults(&self.base, vhost)
+        })
     }
 
     /// Adds the group of its delay queue to the declare of a delayed exchange. A queue's declare
     /// gets this node's defaults, and so does a new virtual host.
-    pub(super) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
+    pub(crate) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
         if let Command::PutVhost(put) = command
             && self.new_vhost(command).is_some()
         {

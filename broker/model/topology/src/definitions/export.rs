@@ -194,7 +194,7 @@ impl Topology {
     pub fn export_vhost_definitions(&self, name: &str, product_version: &str) -> Option<Exported> {
         let vhost = self.vhost(name)?;
         let of = |list: Vec<Value>| -> Vec<Value> { list.into_iter().map(without_vhost).collect() };
-        let rest = json!({
+        let mut rest = json!({
             "rabbit_version": RABBITMQ_VERSION,
             "rabbitmq_version": RABBITMQ_VERSION,
             "product_name": "Leveret",
@@ -202,13 +202,17 @@ impl Topology {
             "parameters": of(parameters(vhost)),
             "policies": of(policies(vhost)),
         });
+        // An import into another vhost needs the name to find the shovels' own ends.
+        if vhost.parameters_of("shovel").next().is_some() {
+            rest[super::ORIGINAL_VHOST_FIELD] = name.into();
+        }
         Some(Exported {
             rest,
             objects: vec![objects(vhost)],
             names_vhost: false,
             of_rabbitmq_4: json!({
                 "rabbitmq_definition_format": "single_virtual_host",
-                "original_vhost_name": name,
+                super::ORIGINAL_VHOST_FIELD: name,
                 "explanation": format!("Definitions of virtual host '{name}'"),
                 "description": vhost.description(),
                 "metadata": {

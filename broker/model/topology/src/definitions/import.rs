@@ -111,6 +111,10 @@ pub struct ImportPlan {
     pub warnings: Vec<String>,
     /// The version of RabbitMQ that the file states; empty if it states none.
     pub version: String,
+    /// The file says that the URIs of its links lack their passwords.
+    pub omits_passwords: bool,
+    /// The virtual host of which the file is an export, if it says so.
+    pub original_vhost: Option<String>,
 }
 
 /// Definitions that cannot be imported.
@@ -156,11 +160,8 @@ impl ImportPlan {
         if sections.by_name.is_empty() {
             plan.warn("definitions", "the file is empty");
         }
-        if sections.by_name.contains_key(super::OMITTED_FIELD) {
-            let text = "the export omits the passwords of shovels and upstreams. Existing ones keep \
-                        theirs; set each new one again with its password";
-            plan.warn("definitions", text);
-        }
+        plan.done.omits_passwords = sections.by_name.contains_key(super::OMITTED_FIELD);
+        plan.done.original_vhost = sections.text(super::ORIGINAL_VHOST_FIELD);
         for name in &sections.repeated {
             plan.warn(name, "the key is repeated, and only its last value is read");
         }

@@ -16,7 +16,10 @@ pub use json::{
     arguments as arguments_from_json, exported as table_from_json, object as arguments_to_json,
 };
 pub(crate) use secrets::hide_exported;
-pub use secrets::{OMITTED_FIELD, hide_passwords, keep_passwords, loses_password};
+pub use secrets::{OMITTED_FIELD, hide_passwords, keep_passwords, loses_password, needs_password};
+
+/// The field by which the export of one virtual host names it. RabbitMQ 4 has it too.
+const ORIGINAL_VHOST_FIELD: &str = "original_vhost_name";
 
 /// The field of an exported policy that has its [`crate::Policy::kept_for`].
 const KEPT_FOR_FIELD: &str = "kept_for";

@@ -80,6 +80,11 @@ fn any_text(value: &Value, holds: fn(&str) -> bool) -> bool {
     }
 }
 
+/// Whether `value` has a URI that cannot log in without a password.
+pub fn needs_password(value: &Value) -> bool {
+    any_text(value, lacks_password)
+}
+
 /// Whether a field of `value` has a URI that lacks its password, where `present` has a password.
 /// Call it after [`keep_passwords`].
 pub fn loses_password(value: &Value, present: &Value) -> bool {

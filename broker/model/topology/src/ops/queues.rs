@@ -158,6 +158,22 @@ impl Topology {
         Ok(queue)
     }
 
+    /// Checks that a user may purge a queue, and returns it.
+    ///
+    /// # Errors
+    /// 403 without the permission to read, 404 if it is missing, and 405 if another connection owns it.
+    pub fn check_purge_queue(
+        &self,
+        vhost: &str,
+        name: &str,
+        actor: &Actor<'_>,
+    ) -> Result<&Arc<QueueInfo>, Refusal> {
+        self.check_permission(actor, Resource::queue(vhost, name), Permission::Read)?;
+        let queue = self.expect_queue(vhost, name)?;
+        check_exclusive_access(queue, actor.connection)?;
+        Ok(queue)
+    }
+
     pub(super) fn apply_delete_queue(&mut self, delete: &DeleteQueue) -> Result<Outcome, Refusal> {
         let mut outcome = Outcome::default();
         let Some(vhost) = self.vhosts.get_mut(&delete.vhost) else {

@@ -4,7 +4,7 @@ use super::Property::*;
 use super::description::{ANY, Command, command};
 use crate::args::{PROTECTION, Switch, flag, text};
 use crate::columns;
-use crate::dry_run::DRY_RUN;
+use crate::dry_run::{ALLOW_GROWTH, DRY_RUN, PLAN};
 use crate::tools::Tool::{Ctl, Diagnostics};
 
 const VHOST_SWITCHES: &[Switch] = &[
@@ -31,7 +31,8 @@ pub(super) const USERS: &[Command] = &[
         .examples(&["nova secret"]),
     command("delete_user")
         .about("Removes a user")
-        .usage("<username>")
+        .usage("<username> [--dry-run | --plan <token> [--allow-growth]]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(1, 1)
         .properties(&[JsonErrors])
         .banner("Deleting user \"{0}\" ...")
@@ -103,7 +104,8 @@ pub(super) const USERS: &[Command] = &[
         .examples(&[r#"nova '{"max-connections": 100}'"#]),
     command("clear_user_limits")
         .about("Clears limits of a user")
-        .usage("<username> <limit_type> | all")
+        .usage("<username> <limit_type> | all [--dry-run | --plan <token> [--allow-growth]]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(2, 2)
         .banner_by(|request| {
             if request.arg(1) == Some("all") {
@@ -168,7 +170,8 @@ pub(super) const PERMISSIONS: &[Command] = &[
         .banner("Setting permissions for user \"{0}\" in all virtual hosts ..."),
     command("clear_permissions")
         .about("Revokes the permissions of a user in a virtual host")
-        .usage("[--vhost <vhost>] <username>")
+        .usage("[--vhost <vhost>] <username> [--dry-run | --plan <token> [--allow-growth]]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(1, 1)
         .properties(&[JsonErrors])
         .banner("Clearing permissions for user \"{0}\" in vhost \"{vhost}\" ...")
@@ -195,7 +198,8 @@ pub(super) const PERMISSIONS: &[Command] = &[
         .examples(&["nova amq.topic '^nova[.]' '.*'"]),
     command("clear_topic_permissions")
         .about("Clears the topic permissions of a user in a virtual host or for an exchange")
-        .usage("[--vhost <vhost>] <username> [<exchange>]")
+        .usage("[--vhost <vhost>] <username> [<exchange>] [--dry-run | --plan <token> [--allow-growth]]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(1, 2)
         .properties(&[JsonErrors])
         .banner_by(|request| {
@@ -229,8 +233,8 @@ pub(super) const VHOSTS: &[Command] = &[
         .examples(&["nova --description 'Compute service'"]),
     command("delete_vhost")
         .about("Deletes a virtual host")
-        .usage("<vhost> [--dry-run]")
-        .switches(&[DRY_RUN])
+        .usage("<vhost> [--dry-run | --plan <token> [--allow-growth]]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(1, 1)
         .banner("Deleting vhost \"{0}\" ...")
         .examples(&["nova"]),
@@ -270,7 +274,8 @@ pub(super) const VHOSTS: &[Command] = &[
         .examples(&[r#"-p nova '{"max-queues": 10000}'"#]),
     command("clear_vhost_limits")
         .about("Clears the limits of a virtual host")
-        .usage("[--vhost <vhost>]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
+        .usage("[--vhost <vhost>] [--dry-run | --plan <token> [--allow-growth]]")
         .banner("Clearing vhost \"{vhost}\" limits ..."),
     command("enable_vhost_deletion_protection")
         .about("Protects a virtual host from deletion")

@@ -3,11 +3,17 @@
 use super::Property::*;
 use super::description::{Command, command};
 use crate::args::{Switch, flag, integer, text};
-use crate::dry_run::DRY_RUN;
+use crate::dry_run::{ALLOW_GROWTH, DRY_RUN, PLAN};
 use crate::tools::Tool::{Ctl, Diagnostics, Queues};
 use crate::validate;
 
-const POLICY_SWITCHES: &[Switch] = &[integer("priority"), text("apply-to"), DRY_RUN];
+const POLICY_SWITCHES: &[Switch] = &[
+    integer("priority"),
+    text("apply-to"),
+    DRY_RUN,
+    PLAN,
+    ALLOW_GROWTH,
+];
 
 pub(super) const POLICIES: &[Command] = &[
     command("list_policies")
@@ -28,7 +34,7 @@ pub(super) const POLICIES: &[Command] = &[
     command("set_policy")
         .about("Sets a policy")
         .usage(
-            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] [--dry-run] <name> \
+            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] [--dry-run | --plan <token> [--allow-growth]] <name> \
              <pattern> <definition>",
         )
         .args(3, 3)
@@ -40,9 +46,9 @@ pub(super) const POLICIES: &[Command] = &[
         .examples(&[r#"--apply-to queues expiry '^notifications[.]' '{"message-ttl": 600000}'"#]),
     command("clear_policy")
         .about("Clears a policy")
-        .usage("[--vhost <vhost>] [--dry-run] <name>")
+        .usage("[--vhost <vhost>] [--dry-run | --plan <token> [--allow-growth]] <name>")
         .args(1, 1)
-        .switches(&[DRY_RUN])
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .banner("Clearing policy \"{0}\" on vhost \"{vhost}\" ...")
         .examples(&["expiry"]),
     command("list_operator_policies")
@@ -54,7 +60,7 @@ pub(super) const POLICIES: &[Command] = &[
     command("set_operator_policy")
         .about("Sets an operator policy")
         .usage(
-            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] [--dry-run] <name> \
+            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] [--dry-run | --plan <token> [--allow-growth]] <name> \
              <pattern> <definition>",
         )
         .args(3, 3)
@@ -66,9 +72,9 @@ pub(super) const POLICIES: &[Command] = &[
         .examples(&[r#"cap '.*' '{"max-length": 1000000}'"#]),
     command("clear_operator_policy")
         .about("Clears an operator policy")
-        .usage("[--vhost <vhost>] [--dry-run] <name>")
+        .usage("[--vhost <vhost>] [--dry-run | --plan <token> [--allow-growth]] <name>")
         .args(1, 1)
-        .switches(&[DRY_RUN])
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .banner("Clearing operator policy \"{0}\" on vhost \"{vhost}\" ..."),
     command("list_policies_with_classic_queue_mirroring")
         .about("Lists the policies with an ha-mode, in all virtual hosts")
@@ -107,9 +113,9 @@ pub(super) const PARAMETERS: &[Command] = &[
         .examples(&["definitions.json"]),
     command("import_definitions")
         .about("Imports definitions from JSON")
-        .usage("<file_path | \"-\"> [--format <json>] [--timeout <timeout>]")
+        .usage("<file_path | \"-\"> [--format <json>] [--timeout <timeout>] [--dry-run | --plan <token> [--allow-growth]]")
         .args(0, 1)
-        .switches(&[text("format"), flag("skip-if-unchanged")])
+        .switches(&[text("format"), flag("skip-if-unchanged"), DRY_RUN, PLAN, ALLOW_GROWTH])
         .banner_by(|request| {
             if matches!(request.arg(0), None | Some("" | "-")) {
                 "Importing definitions in JSON from standard input ..."
@@ -126,7 +132,8 @@ pub(super) const PARAMETERS: &[Command] = &[
         .banner("Listing runtime parameters for vhost \"{vhost}\" ..."),
     command("set_parameter")
         .about("Sets a runtime parameter")
-        .usage("[--vhost <vhost>] <component_name> <name> <value>")
+        .usage("[--vhost <vhost>] <component_name> <name> <value> [--dry-run | --plan <token> [--allow-growth]]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(3, 3)
         .banner(
             "Setting runtime parameter \"{1}\" for component \"{0}\" to \"{2}\" in vhost \
@@ -138,7 +145,8 @@ pub(super) const PARAMETERS: &[Command] = &[
         ]),
     command("clear_parameter")
         .about("Clears a runtime parameter")
-        .usage("[--vhost <vhost>] <component_name> <name>")
+        .usage("[--vhost <vhost>] <component_name> <name> [--dry-run | --plan <token> [--allow-growth]]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(2, 2)
         .banner("Clearing runtime parameter \"{1}\" for component \"{0}\" on vhost \"{vhost}\" ...")
         .examples(&["shovel move"]),
@@ -170,10 +178,10 @@ pub(super) const PARAMETERS: &[Command] = &[
         .banner("Restarting dynamic Shovel {0} in virtual host {vhost} on node {node}"),
     command("delete_shovel")
         .about("Deletes a shovel")
-        .usage("[--vhost <vhost>] <name>")
+        .usage("[--vhost <vhost>] <name> [--dry-run | --plan <token> [--allow-growth]]")
         .args(1, 1)
         // Accepted and ignored: no shovel is protected.
-        .switches(&[flag("force")])
+        .switches(&[flag("force"), DRY_RUN, PLAN, ALLOW_GROWTH])
         .banner("Deleting shovel {0} in vhost {vhost}"),
     command("resume_links")
         .about("Starts the shovels and federation links that a restore has left paused")

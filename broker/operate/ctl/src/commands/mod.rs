@@ -54,6 +54,7 @@ const INTERNAL: &[Command] = &[
     command("import_stream_update").step_of("import_stream"),
     command("import_stream_write").step_of("import_stream"),
     command(crate::dry_run::COMMAND).properties(&[Property::ReadOnly, Property::WhileStarting]),
+    command(crate::dry_run::PLAN_PROBE).properties(&[Property::ReadOnly]),
     command("messages_read").properties(&[Property::ReadOnly]),
     command("messages_write").step_of("messages"),
     command("reached_target_cluster_size").properties(&[Property::ReadOnly]),

@@ -3,7 +3,7 @@
 use super::Property::*;
 use super::description::{ANY, Command, command};
 use crate::args::{flag, integer};
-use crate::dry_run::DRY_RUN;
+use crate::dry_run::{ALLOW_GROWTH, DRY_RUN, PLAN};
 use crate::tools::Tool::{Ctl, Diagnostics, Queues, Streams};
 use crate::{columns, validate};
 
@@ -71,21 +71,21 @@ pub(super) const QUEUES: &[Command] = &[
         .examples(&["orders 1"]),
     command("purge_queue")
         .about("Deletes the ready messages of a queue")
-        .usage("<queue> [--dry-run] [--timeout <timeout>]")
-        .switches(&[DRY_RUN])
+        .usage("<queue> [--dry-run | --plan <token> [--allow-growth]] [--timeout <timeout>]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(1, 1)
         .banner("Purging queue '{0}' in vhost '{vhost}' ...")
         .examples(&["-p nova notifications.info"]),
     command("delete_queue")
         .about("Deletes a queue")
-        .usage("<queue_name> [--if-empty|-e] [--if-unused|-u] [--dry-run] [--timeout <timeout>]")
+        .usage("<queue_name> [--if-empty|-e] [--if-unused|-u] [--dry-run | --plan <token> [--allow-growth]] [--timeout <timeout>]")
         .args(1, 1)
         .switches(&[
             flag("if-empty").short('e'),
             flag("if-unused").short('u'),
             // Accepted and ignored: no queue is protected.
             flag("force"),
-            DRY_RUN,
+            DRY_RUN, PLAN, ALLOW_GROWTH,
         ])
         .banner_by(
             |request| match ["if-empty", "if-unused"].map(|it| request.flag(it)) {

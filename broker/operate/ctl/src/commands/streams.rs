@@ -6,7 +6,7 @@ use super::Property::*;
 use super::description::{ANY, Command, command};
 use crate::args::{Switch, flag, integer, text};
 use crate::columns::Columns;
-use crate::dry_run::DRY_RUN;
+use crate::dry_run::{ALLOW_GROWTH, DRY_RUN, PLAN};
 use crate::stream_options;
 use crate::tools::Tool::{Ctl, Diagnostics, Streams};
 
@@ -143,8 +143,8 @@ pub(super) const STREAMS: &[Command] = &[
         ]),
     command("delete_super_stream")
         .about("Deletes a super stream, with its partitions and their messages")
-        .usage("<name> [--vhost <vhost>] [--dry-run]")
-        .switches(&[DRY_RUN])
+        .usage("<name> [--vhost <vhost>] [--dry-run | --plan <token> [--allow-growth]]")
+        .switches(&[DRY_RUN, PLAN, ALLOW_GROWTH])
         .args(1, 1)
         .tools(&[Streams])
         .banner("Deleting a super stream..."),

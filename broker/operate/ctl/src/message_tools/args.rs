@@ -168,12 +168,18 @@ pub fn command() -> Command {
         )
         .requires("stuck")
         .conflicts_with_all(["queue", "detach", "id"]);
+        let plan = option(
+            "plan",
+            "TOKEN",
+            "Takes only the messages of the dry run that has printed this plan with --json",
+        )
+        .conflicts_with("all-queues");
         listing(name, about)
             .mut_arg("queue", |queue| {
                 queue.required(false).required_unless_present("all-queues")
             })
             .args(&pacing)
-            .args([limit.clone(), detach, all_queues])
+            .args([limit.clone(), detach, all_queues, plan])
             .args(conditions())
     };
     let transfer = |name, about| {

@@ -26,7 +26,14 @@ fn outcome(job: &Value) -> String {
                 format!("\n  {count} {direction} queue '{name}'")
             })
         });
-        return format!("Would {action} {matched}.{}", String::from_iter(queues));
+        let unacked = job["unacknowledged"].as_u64().filter(|_| action != "copy");
+        let unacked = unacked.map(|count| {
+            format!("\n  Consumers have {count} unacknowledged, which stay unless they come back.")
+        });
+        return format!(
+            "Would {action} {matched}.{}",
+            String::from_iter(queues.chain(unacked))
+        );
     }
     let verb = match &*action {
         "replay" => "Replayed",
@@ -55,6 +62,9 @@ impl Tool<'_> {
                 "queue": self.text("to"), "exchange": self.text("to-exchange"),
                 "routing_key": self.text("to-routing-key"),
             });
+        }
+        if let Some(plan) = self.text("plan") {
+            order["plan"] = plan.into();
         }
         if action != "delete" {
             self.pass_allow_drops(&mut order);

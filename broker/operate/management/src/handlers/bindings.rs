@@ -7,7 +7,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_amqp_codec::FieldTable;
 use leveret_amqp_codec::method::{ExchangeBind, ExchangeUnbind, QueueBind, QueueUnbind};
 use leveret_stats::{Form, ListedBinding};
-use leveret_topology::{Arguments, Binding, BindingId, Destination, Key, Name, QueueInfo, VHost};
+use leveret_topology::{
+    Arguments, Binding, BindingId, ChangeBinding, Command, Destination, Key, Name, QueueInfo, VHost,
+};
 use serde_json::Value;
 
 use super::amqp::{refused, short};
@@ -242,7 +244,23 @@ pub fn bind(call: &Call) -> Result {
 
 pub fn unbind(call: &Call) -> Result {
     let id = find(call)?;
-    change(call, &id, false)?;
+    let Some(rehearsal) = &call.rehearsal else {
+        return change(call, &id, false).map(|()| Reply::Done);
+    };
+    call.enter(call.vhost())?;
+    let unbind = ChangeBinding {
+        vhost: call.vhost().into(),
+        source: id.source,
+        destination: id.destination,
+        routing_key: id.routing_key,
+        arguments: id.arguments,
+        connection: None,
+        author: None,
+        takes_over: false,
+    };
+    call.topology()
+        .check_unbind(&unbind, Some(&call.caller.actor()))?;
+    rehearsal.apply(&Command::Unbind(unbind))?;
     Ok(Reply::Done)
 }
 

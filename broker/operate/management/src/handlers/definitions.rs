@@ -1,13 +1,14 @@
 //! Export and import of definitions, for the cluster or one virtual host.
 
 use leveret_bytes::decode_text;
+use leveret_stats::plan::{LISTED_MAX, Level, Rehearsal};
 use leveret_topology::{Sections, Topology, json_input};
 use serde_json::json;
 
-use super::import_preview::preview;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 use crate::stream::Pieces;
+use crate::subjects::ImportReport;
 
 /// Exports definitions. Passwords in parameter URIs are included only with `secrets=true`.
 pub fn export(call: &Call) -> Result {
@@ -85,9 +86,9 @@ pub fn import(call: &Call) -> Result {
     }
     let body = uploaded(&call.body).unwrap_or(&call.body);
     let text = decode_text(body).map_err(|error| Failure::bad_request(error.to_string()))?;
-    let is_dry_run = call.guard("dry_run")?;
+    let rehearsal = call.rehearsal.as_deref();
     let is_empty = text.trim().is_empty();
-    if is_empty && !is_dry_run && !call.is_set("report") {
+    if is_empty && rehearsal.is_none() && !call.is_set("report") {
         return Ok(Reply::Done);
     }
     let body = text.as_bytes();
@@ -98,25 +99,66 @@ pub fn import(call: &Call) -> Result {
         check_one_vhost(&text, vhost)?;
     }
     crate::restrictions::check_import(&call.api.config().restrictions.api, &text, vhost)?;
-    if is_dry_run {
-        return preview(call, &text, vhost);
-    }
     let report = call
         .api
         .metadata
-        .import(body, vhost, &call.caller.name)
+        .import(body, vhost, &call.caller.name, rehearsal)
         .map_err(Failure::bad_request)?;
+    if let Some(rehearsal) = rehearsal {
+        return Ok(planned(call, rehearsal, report));
+    }
+    if report.dropped > 0 {
+        call.note_dropped(report.dropped);
+    }
     let mut warnings = report.default_passwords;
     if call.is_set("report") {
         warnings.extend(report.warnings);
-        return Ok(Reply::Json(json!({
-            "objects": report.objects, "changed": report.changed, "warnings": warnings,
-        })));
+        let mut reply =
+            json!({"objects": report.objects, "changed": report.changed, "warnings": warnings});
+        if report.dropped > 0 {
+            reply["dropped"] = report.dropped.into();
+        }
+        return Ok(Reply::Json(reply));
     }
     if warnings.is_empty() {
         return Ok(Reply::Done);
     }
     Ok(Reply::Json(json!({ "warnings": warnings })))
+}
+
+/// The fields that an import adds to its plan.
+fn planned(call: &Call, rehearsal: &dyn Rehearsal, report: ImportReport) -> Reply {
+    let ImportReport {
+        objects,
+        changed,
+        mut replaced,
+        warnings,
+        ..
+    } = report;
+    let replaces_own_user = replaced.contains(&format!("user '{}'", call.caller.name));
+    let (added, replacements) = (changed - replaced.len(), replaced.len());
+    let mut policies = Vec::new();
+    rehearsal.note(&mut |plan| {
+        if replaces_own_user {
+            plan.warn("The file replaces your own password and tags, which can lock you out.".into());
+        }
+        let text = format!(
+            "Of the file's objects, this adds {added} and replaces {replacements}. Existing queues and \
+             exchanges stay as they are."
+        );
+        plan.say(Level::Info, text);
+        let has_policy = plan.effects.iter().any(|effect| effect.kind.ends_with("policy"));
+        policies.extend(has_policy.then(|| json!({"object": "policies of the file"})));
+    });
+    let totals = json!({
+        "objects": objects, "added": added, "replaced": replacements, "unchecked_policies": 0,
+        "warnings": warnings.len(),
+    });
+    replaced.truncate(LISTED_MAX);
+    Reply::Json(json!({
+        "totals": totals, "replaced": replaced, "replaces_own_user": replaces_own_user,
+        "policies": policies, "warnings": warnings,
+    }))
 }
 
 #[cfg(test)]

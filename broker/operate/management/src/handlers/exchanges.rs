@@ -9,7 +9,7 @@ use leveret_stats::{
     Channels, Counted, ExchangeReport, Exchanges, Form, ListedExchange, QueueSelection,
     ReportsByQueue, Window,
 };
-use leveret_topology::{ExchangeInfo, Topology};
+use leveret_topology::{Command, DeleteExchange, ExchangeInfo, Topology};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -220,6 +220,20 @@ pub fn delete(call: &Call) -> Result {
         if_unused: call.guard("if-unused")?,
         ..Default::default()
     };
-    call.channel(async |channel| channel.call(delete).await.map_err(|c| refused(&c)))?;
+    let command = DeleteExchange {
+        vhost: call.vhost().into(),
+        name: call.exchange("exchange").into(),
+        if_unused: delete.if_unused,
+    };
+    if let Some(rehearsal) = &call.rehearsal {
+        call.enter(call.vhost())?;
+        call.topology()
+            .check_delete_exchange(&command, Some(&call.caller.actor()))?;
+        rehearsal.apply(&Command::DeleteExchange(command))?;
+        return Ok(Reply::Done);
+    }
+    call.counting_drops(&Command::DeleteExchange(command), || {
+        call.channel(async |channel| channel.call(delete).await.map_err(|c| refused(&c)))
+    })?;
     Ok(Reply::Done)
 }

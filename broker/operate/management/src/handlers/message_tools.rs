@@ -2,6 +2,7 @@
 //! requests and the permissions, and writes the audit trail.
 
 use leveret_amqp_codec::ReplyCode;
+use leveret_topology::Expectation;
 use serde_json::{Value, json};
 
 use super::messages::number;
@@ -28,6 +29,11 @@ fn run(call: &Call, operation: &str, body: &[u8]) -> Result<Value> {
         .run_tool(&request)
         .map_err(|refusal| match refusal.reply_code {
             ReplyCode::AccessRefused => Failure::not_authorised(refusal.text),
+            Expectation::UNMET
+                if operation == "start" && refusal.text.starts_with("nothing was changed") =>
+            {
+                Failure::precondition_failed(refusal.text)
+            }
             _ => refusal.into(),
         })
 }

@@ -10,6 +10,7 @@ use leveret_topology::{Permission, Resource};
 use serde_json::{Value, json};
 
 use super::amqp::{refused_in_full, short};
+use super::message_fates::{DuplicateWatch, Settlement, plan_get};
 use crate::amqp::{Channel, Closed, Content};
 use crate::call::Call;
 use crate::json;
@@ -49,6 +50,10 @@ pub fn publish(call: &Call) -> Result {
     if let Some(reason) = call.api.messages.vhost_blocked_reason(call.vhost()) {
         return Err(Failure::new(429, "publishers_blocked", reason));
     }
+    let key = publish.routing_key.as_bytes();
+    let watch = call
+        .is_set("report")
+        .then(|| DuplicateWatch::start(call, key, &properties));
     let routed = call.channel(async |channel| {
         let routed = confirmed(channel, publish, &properties, &payload).await;
         routed.map_err(|closed| match closed {
@@ -58,7 +63,10 @@ pub fn publish(call: &Call) -> Result {
         })
     })?;
     match routed {
-        Some(routed) => Ok(Reply::Json(json!({"routed": routed}))),
+        Some(routed) => Ok(Reply::Json(match watch.flatten() {
+            Some(watch) => json!({"routed": routed, "duplicates": watch.finish(call)}),
+            None => json!({"routed": routed}),
+        })),
         None => Err(Failure::bad_request(
             "rejected Unable to publish message. Check queue limits.",
         )),
@@ -139,6 +147,14 @@ pub fn get(call: &Call) -> Result {
         // With `key-concurrency`, the request holds the keys of its messages until it ends.
         mode == AckMode::AckRequeueFalse && topology.dispatch(queue).key_concurrency.is_none()
     };
+    if let Some(rehearsal) = &call.rehearsal {
+        let settlement = match mode {
+            AckMode::AckRequeueFalse => Settlement::Ack,
+            AckMode::RejectRequeueFalse => Settlement::Reject,
+            AckMode::AckRequeueTrue | AckMode::RejectRequeueTrue => Settlement::Requeue,
+        };
+        return plan_get(call, &**rehearsal, settlement, count as u64);
+    }
     let queue = short(call.param("queue"))?;
     let messages = call.channel(async |channel| {
         let fetched = fetch(channel, queue, mode, no_ack, count as usize).await;

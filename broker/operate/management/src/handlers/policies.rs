@@ -1,6 +1,6 @@
 //! Policies and operator policies.
 
-use leveret_topology::{ApplyTo, Command, DeletePolicy, Name, Policy, SetPolicy, VHost};
+use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, VHost};
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -37,20 +37,6 @@ fn find(call: &Call, operator: bool) -> Result<Value> {
     found
         .map(|policy| value(vhost, policy))
         .ok_or_else(Failure::missing)
-}
-
-fn preview(call: &Call, command: &Command) -> Result {
-    let mut preview = call.api.metadata.preview_policy(command)?;
-    // As in `/nodes`, only a monitoring user sees the state of nodes.
-    if !call.caller.is_monitor()
-        && let Some(Value::Array(nodes)) = preview.get_mut("nodes")
-    {
-        for node in nodes.iter_mut().filter_map(Value::as_object_mut) {
-            node.remove("bytes_available");
-            node.remove("reachable");
-        }
-    }
-    Ok(Reply::Json(preview))
 }
 
 fn put_of(call: &Call, operator: bool) -> Result {
@@ -92,35 +78,15 @@ fn put_of(call: &Call, operator: bool) -> Result {
         is_explicit: true,
         kept_for: Vec::new(),
     };
-    if call.guard("dry_run")? {
-        return preview(call, &Command::SetPolicy(set));
-    }
     let made = call.operations().set_policy(set)?;
     Ok(Reply::Put { made })
 }
 
 fn delete_of(call: &Call, operator: bool) -> Result {
     find(call, operator)?;
-    if call.guard("dry_run")? {
-        let delete = DeletePolicy {
-            vhost: Name::from(call.vhost()),
-            name: Name::from(call.param("name")),
-            operator,
-        };
-        return preview(call, &Command::DeletePolicy(delete));
-    }
     call.parent_vhost()?
         .clear_policy(call.param("name"), operator)?;
     Ok(Reply::Done)
-}
-
-/// Whether a request takes the parameter `dry_run`.
-pub(crate) fn has_dry_run(method: &str, route: &str) -> bool {
-    match route {
-        "/policies/{vhost}/{name}" | "/operator-policies/{vhost}/{name}" => method != "GET",
-        "/definitions" | "/definitions/{vhost}" | "/all-configuration" => method == "POST",
-        _ => false,
-    }
 }
 
 pub fn list(call: &Call) -> Result {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_amqp_codec::method::{QueueDeclare, QueueDelete, QueuePurge};
+use leveret_amqp_codec::method::QueueDeclare;
 use leveret_bytes::GroupId;
 use leveret_stats::{
     Form, ListedQueue, MessageStats, Place, QueueContext, QueueParts, QueueReport, QueueSelection,
@@ -152,7 +152,7 @@ pub fn list(call: &Call) -> Result {
     Ok(selection.reply(move |queue| Value::Object(items.of(&queue, ranges))))
 }
 
-fn find(call: &Call) -> Option<Arc<QueueInfo>> {
+pub(super) fn find(call: &Call) -> Option<Arc<QueueInfo>> {
     let topology = call.topology();
     topology.queue(call.vhost(), call.param("queue")).cloned()
 }
@@ -235,32 +235,6 @@ pub fn put(call: &Call) -> Result {
     expect_node(call, &body)?;
     call.channel(async |channel| channel.call(declare).await.map_err(|c| refused(&c)))?;
     Ok(Reply::Put { made: !known })
-}
-
-pub fn delete(call: &Call) -> Result {
-    find(call).ok_or_else(Failure::missing)?;
-    let delete = QueueDelete {
-        queue: short(call.param("queue"))?,
-        if_unused: call.guard("if-unused")?,
-        if_empty: call.guard("if-empty")?,
-        ..Default::default()
-    };
-    call.channel(async |channel| channel.call(delete).await.map_err(|c| refused(&c)))?;
-    Ok(Reply::Done)
-}
-
-pub fn purge(call: &Call) -> Result {
-    find(call).ok_or_else(Failure::missing)?;
-    let purge = QueuePurge {
-        queue: short(call.param("queue"))?,
-        ..Default::default()
-    };
-    let (reply, _) =
-        call.channel(async |channel| channel.call(purge).await.map_err(|c| refused(&c)))?;
-    if let leveret_amqp_codec::Method::QueuePurgeOk(purged) = reply {
-        leveret_audit::note(&format!("messages={}", purged.message_count));
-    }
-    Ok(Reply::Done)
 }
 
 /// Accepts `sync` and `cancel_sync` as no-ops: replicas catch up automatically while the queue

@@ -40,6 +40,13 @@ fn item(report: &ShovelReport) -> Value {
                 set(name, value);
             }
         }
+        "finished" => {
+            set("src_uri", &report.src_uri);
+            set("dest_uri", &report.dest_uri);
+            for (name, value) in &report.ends {
+                set(name, value);
+            }
+        }
         "terminated" => {
             set("reason", &report.reason);
         }
@@ -66,9 +73,12 @@ fn item(report: &ShovelReport) -> Value {
     item
 }
 
-/// Lists the shovels of the virtual hosts that the user can access.
+/// Lists the shovels of the virtual hosts that the user can access. An administrator gets all.
 pub fn list(call: &Call) -> Result {
     let mut reports = call.api.links.shovels(Reach::Everywhere);
+    if call.is_set("finished") {
+        reports.extend(call.api.links.finished_shovels());
+    }
     let topology = call.topology();
     match call.optional("vhost") {
         Some(name) if topology.vhost(name).is_none() => return Err(Failure::missing()),
@@ -76,9 +86,9 @@ pub fn list(call: &Call) -> Result {
         None => {}
     }
     // A static shovel has no virtual host.
-    reports.retain(|report| match report.vhost.as_str() {
-        "" => call.caller.is_admin(),
-        vhost => call.caller.enters(&topology, vhost),
+    reports.retain(|report| {
+        call.caller.is_admin()
+            || !report.vhost.is_empty() && call.caller.enters(&topology, &report.vhost)
     });
     drop(topology);
     let items = reports.iter().map(item).collect();

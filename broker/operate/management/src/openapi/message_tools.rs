@@ -55,7 +55,8 @@ pub(super) fn body(path: &str) -> Option<Value> {
             let fields = json!({
                 "action": {"type": "string", "enum": ["replay", "move", "copy", "delete"]},
                 "filter": filter, "destination": destination, "limit": limit, "rate": limit,
-                "dry_run": flag, "all": flag, "allow_drops": flag,
+                "dry_run": flag, "all": flag, "allow_drops": flag, "waiting_only": flag,
+                "queue_id": count, "plan": text,
             });
             closed(fields, &["action"])
         }

@@ -2,6 +2,7 @@
 
 mod answers;
 mod message_tools;
+mod plans;
 mod queries;
 mod streams;
 
@@ -104,6 +105,16 @@ fn body(path: &str, method: &str) -> Option<Value> {
                 fields.insert("oneOf".to_owned(), json!([plain, hashed]));
             }
             either
+        }
+        ("POST", "/bulk/queues/delete" | "/bulk/queues/purge") => {
+            let queue = object(&[("vhost", text.clone()), ("name", text)], 2);
+            object(
+                &[(
+                    "queues",
+                    json!({"type": "array", "items": queue, "maxItems": 100}),
+                )],
+                1,
+            )
         }
         ("POST", "/users/bulk-delete") => {
             object(&[("users", json!({"type": "array", "items": text}))], 1)
@@ -341,13 +352,11 @@ fn operation(path: &str, op: &Op) -> Value {
         parameters
             .push(json!({"name": "id", "in": "query", "description": about, "schema": schema}));
     }
-    if crate::handlers::policies::has_dry_run(op.method, path) {
-        let about = "`true`: changes nothing, and answers with what the request would do.";
-        let schema = json!({"type": "string", "enum": ["true", "false"]});
-        parameters.push(
-            json!({"name": "dry_run", "in": "query", "description": about, "schema": schema}),
-        );
+    let has_plan = crate::plans::has_plan(op.method, path);
+    if has_plan {
+        parameters.extend(plans::parameters());
     }
+    parameters.extend(plans::result_parameter(op.method, path));
     if path.starts_with("/doctor") {
         let about = "Seconds over which growth and lack of progress are judged; 60 by default.";
         let schema = json!({"type": "integer", "minimum": 10, "maximum": 600});
@@ -394,6 +403,7 @@ fn operation(path: &str, op: &Op) -> Value {
     add(
         if starts_job { "202" } else { "200" },
         match answers::content(op.method, path, has_pages) {
+            own if has_plan => plans::response(own),
             Some(content) => json!({"description": about, "content": content}),
             None => json!({"description": about}),
         },
@@ -407,8 +417,8 @@ fn operation(path: &str, op: &Op) -> Value {
     if op.method == "DELETE" {
         add("202", json!({"description": "Will be done."}));
     }
-    if op.method == "PUT" || op.method == "DELETE" {
-        let about = "`If-Match` or `If-None-Match` does not hold, or protected from deletion.";
+    if op.method == "PUT" || op.method == "DELETE" || has_plan || starts_job {
+        let about = "A condition or the confirmed plan does not hold, or protected from deletion.";
         add("412", refusal(about));
     }
     add("400", refusal("Malformed, or refused by the broker."));

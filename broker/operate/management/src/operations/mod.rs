@@ -29,6 +29,10 @@ type Limits = Map<String, Value>;
 pub trait Backend: Copy {
     /// The metadata.
     fn topology(&self) -> RwLockReadGuard<'_, Topology>;
+    /// Whether commands only go into a plan.
+    fn is_rehearsal(&self) -> bool {
+        false
+    }
     /// Applies a command, and waits until it is durable.
     fn commit(&self, command: Command) -> Result;
     /// Fails with the configured rule that a new password breaks.

@@ -82,7 +82,7 @@ impl<B: Backend> PermissionsHandle<B> {
         set.check_patterns()?;
         self.backend.commit(set)?;
         let routes = (self.backend.topology()).withdrawn_routes(&self.vhost, &self.user);
-        if !routes.is_empty() {
+        if !routes.is_empty() && !self.backend.is_rehearsal() {
             tracing::warn!(
                 user = self.user.as_str(),
                 vhost = self.vhost.as_str(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use leveret_bytes::QueueId;
 use leveret_queue::QueueView;
+use leveret_stats::plan::Extent;
 use leveret_stats::{RetryReport, StuckReport};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
@@ -12,6 +13,7 @@ use super::peers::ReplicaLengths;
 use crate::QueueReports;
 
 /// The message counts of all queues of the cluster, from their leaders.
+#[derive(Default)]
 pub struct QueueCensus {
     views: FxHashMap<QueueId, QueueView>,
     retrying: FxHashMap<QueueId, RetryReport>,
@@ -36,6 +38,26 @@ impl QueueCensus {
         let views = reports.views_everywhere().into_iter();
         Self {
             views: views.map(|view| (view.id, view)).collect(),
+            retrying: reports.retry_reports_everywhere(),
+            stuck: reports.stuck_reports_everywhere(),
+        }
+    }
+
+    /// A census that has at least these queues. It asks only their leaders if that is cheaper.
+    pub fn among<'a>(reports: &QueueReports, queues: impl Iterator<Item = &'a QueueInfo>) -> Self {
+        let queues = Vec::from_iter(queues);
+        if queues.len() > 1 && reports.queues.is_replicated() {
+            return Self::take(reports);
+        }
+        let views = queues
+            .iter()
+            .filter_map(|queue| reports.view_everywhere(queue));
+        let views = FxHashMap::from_iter(views.map(|view| (view.id, view)));
+        if views.is_empty() {
+            return Self::default();
+        }
+        Self {
+            views,
             retrying: reports.retry_reports_everywhere(),
             stuck: reports.stuck_reports_everywhere(),
         }
@@ -67,14 +89,25 @@ pub(crate) struct Content {
     pub(crate) all: u64,
 }
 
+impl Content {
+    /// The messages of an extent. For [`Extent::Unreplicated`], that is the most that it can have.
+    pub(crate) fn of(&self, extent: Extent) -> u64 {
+        match extent {
+            Extent::Waiting => self.waiting,
+            Extent::Transient => self.transient,
+            Extent::All | Extent::Unreplicated => self.all,
+        }
+    }
+}
+
 impl QueueReports {
-    /// The content of each queue, from its leader or else from its longest reachable replica.
+    /// The content of each queue, from the census or else from its longest reachable replica.
     /// Blocks, so runtime threads must not call it.
-    pub(crate) fn contents_everywhere<'a>(
+    pub(crate) fn contents<'a>(
         &self,
+        census: &QueueCensus,
         queues: impl Iterator<Item = &'a QueueInfo>,
     ) -> Vec<Option<Content>> {
-        let census = QueueCensus::take(self);
         let replicas = std::cell::LazyCell::new(|| self.longest_replicas());
         let content = |queue: &QueueInfo| {
             let Some(counts) = census.of(queue) else {

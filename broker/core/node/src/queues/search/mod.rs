@@ -104,6 +104,13 @@ impl Finder {
         Ok(page)
     }
 
+    /// The number that the queue's next message gets.
+    pub fn end(&self, queue: &QueueInfo) -> Result<Seq, Refusal> {
+        // No message has the number 0, so the leader reads none.
+        let mut scan = Scan::new(Filter::of_ids([0]), 0);
+        Ok(self.next_page(queue, &mut scan)?.rest.end)
+    }
+
     /// Fetches the rest of a body, up to `max` bytes. Returns `false` if the message has left.
     fn complete_body(
         &self,

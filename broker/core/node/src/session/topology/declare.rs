@@ -8,8 +8,8 @@ use leveret_amqp_codec::{FieldTable, ReplyCode};
 use leveret_bytes::{ClusterFeature, Location};
 use leveret_topology::{
     Arguments, Author, ChangeBinding, Command, DeclareExchange, DeclareQueue, DeleteExchange,
-    DeleteQueue, Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType, Resource,
-    in_use, not_empty, setting,
+    DeleteQueue, Destination, Key, Name, Outcome, QueueInfo, QueueType, Resource, in_use,
+    not_empty, setting,
 };
 
 use super::audit::Discard;
@@ -548,12 +548,8 @@ impl ClientSession {
     /// Purges a queue without an audit entry.
     fn purge(&mut self, queue: &str) -> Result<u64, Fault> {
         let vhost = self.principal.vhost.clone();
-        let queue = self.check(|topology, actor| {
-            topology.check_permission(actor, Resource::queue(&vhost, queue), Permission::Read)?;
-            let queue = topology.expect_queue(&vhost, queue)?;
-            leveret_topology::check_exclusive_access(queue, actor.connection)?;
-            Ok(queue.clone())
-        })?;
+        let queue = self
+            .check(|topology, actor| topology.check_purge_queue(&vhost, queue, actor).cloned())?;
         crate::session::channel::stream::refuse("queue.purge", &queue)?;
         let now_ms = self.now_ms;
         match self.ask(Question::Purge, |parts, reply| {

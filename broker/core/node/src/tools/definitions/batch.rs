@@ -7,12 +7,14 @@
 use std::hash::BuildHasher;
 use std::mem::discriminant;
 
+use leveret_bytes::Location;
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
-use leveret_topology::{Command, ImportStep, PutUser, Refusal};
+use leveret_stats::plan::Rehearsal;
+use leveret_topology::{Command, ImportStep, PutUser, Refusal, Topology};
+use parking_lot::RwLockReadGuard;
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::{ImportError, Imported, WARNINGS_MAX, announce_default_password};
-use crate::clients::pending_reply::Proposed;
 use crate::{Base, MetadataLog};
 
 /// Limit on the pattern matches of a batch. Other metadata commands wait while a batch is applied,
@@ -23,6 +25,8 @@ const BATCH_MATCHES_MAX: usize = 200_000;
 pub(super) struct Import<'a> {
     base: &'a Base,
     metadata: &'a MetadataLog,
+    /// Takes the steps in place of `metadata`.
+    pub(super) rehearsal: Option<&'a dyn Rehearsal>,
     pub(super) imported: Imported,
     pub(super) warnings: Vec<String>,
     /// The bindings whose source or destination was missing. A later file may declare it.
@@ -70,6 +74,7 @@ impl<'a> Import<'a> {
         Import {
             base,
             metadata,
+            rehearsal: None,
             imported: Imported::default(),
             warnings: Vec::new(),
             unbound: Vec::new(),
@@ -77,6 +82,12 @@ impl<'a> Import<'a> {
             matches: 0,
             replaced: FxHashSet::default(),
         }
+    }
+
+    /// The metadata after the steps that are not in the batch.
+    pub(super) fn topology(&self) -> RwLockReadGuard<'a, Topology> {
+        let base = self.base;
+        (self.rehearsal).map_or_else(|| base.topology(), |rehearsal| rehearsal.topology())
     }
 
     /// Proposes the batch if `step` cannot join it. The topology then has everything that `step`
@@ -95,7 +106,7 @@ impl<'a> Import<'a> {
     /// Skips a step or adds it to the batch. Call [`Import::prepare_for`] first.
     pub(super) fn add(&mut self, step: ImportStep) -> Result<(), ImportError> {
         let is_current = self.metadata.metadata_is_current(self.base.now_ms());
-        let topology = self.base.topology();
+        let topology = self.topology();
         if is_current && step.is_in_effect(&topology) {
             drop(topology);
             self.count_unchanged(&step);
@@ -108,6 +119,15 @@ impl<'a> Import<'a> {
         {
             self.unbound.push((step, refusal));
             return Ok(());
+        }
+        if let Some(rehearsal) = self.rehearsal {
+            let is_replacing = step.command.overwrites(&topology);
+            drop(topology);
+            let applied = rehearsal.apply(&step.command);
+            if is_replacing && applied == Ok(true) {
+                self.imported.replaced.push(step.object.clone());
+            }
+            return self.record(step, applied.map(|has_changed| (has_changed, None)));
         }
         if let Some(user) = step.command.gives_default_password()
             && !topology.has_default_password(user)
@@ -122,11 +142,11 @@ impl<'a> Import<'a> {
         let checked = self
             .metadata
             .check_proposal(&step.command, self.batch.len());
-        if checked.is_err() || self.metadata.adds_vhost_defaults(&step.command) {
+        if checked.is_err() || !self.metadata.defaults_after(&step.command).is_empty() {
             // The check took each waiting step for a new object, so it is repeated after them.
             self.flush()?;
             let proposed = self.metadata.submit_and_wait(&step.command);
-            return self.record(step, proposed);
+            return self.record(step, proposed.map(|(outcome, at)| (outcome.changed, at)));
         }
         self.matches += matches;
         self.replaced.extend(replaced_hash(&step));
@@ -144,16 +164,23 @@ impl<'a> Import<'a> {
             let commands: Vec<_> = steps.as_slice().iter().map(|step| &step.command).collect();
             let results = self.metadata.submit_chain(&commands);
             for (proposed, step) in results.into_iter().zip(&mut steps) {
-                self.record(step, proposed)?;
+                self.record(step, proposed.map(|(outcome, at)| (outcome.changed, at)))?;
             }
         }
         Ok(())
     }
 
-    fn record(&mut self, step: ImportStep, proposed: Proposed) -> Result<(), ImportError> {
-        match proposed {
-            Ok((outcome, durable)) if outcome.changed => {
-                audit(&step);
+    /// `result` says whether the step has changed anything, and has its journal record.
+    fn record(
+        &mut self,
+        step: ImportStep,
+        result: Result<(bool, Option<Location>), Refusal>,
+    ) -> Result<(), ImportError> {
+        match result {
+            Ok((true, durable)) => {
+                if self.rehearsal.is_none() {
+                    audit(&step);
+                }
                 self.imported.changed += 1;
                 self.imported.count += 1;
                 self.imported.durable = self.imported.durable.max(durable);
@@ -167,7 +194,7 @@ impl<'a> Import<'a> {
 
     fn count_unchanged(&mut self, step: &ImportStep) {
         self.imported.count += 1;
-        if let Some(difference) = step.conflict(&self.base.topology()) {
+        if let Some(difference) = step.conflict(&self.topology()) {
             let object = &step.object;
             let warning = format!("{object}: it exists and stays unchanged: {difference}");
             self.warnings.push(warning);

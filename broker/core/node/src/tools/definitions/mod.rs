@@ -3,6 +3,7 @@
 mod batch;
 pub(crate) mod default_content;
 pub(crate) mod files;
+mod links;
 pub(crate) mod record;
 mod rotations;
 mod startup;
@@ -13,8 +14,10 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_bytes::{Location, decode_text};
+use leveret_stats::plan::Rehearsal;
 use leveret_topology::{
     Command, Compatibility, ImportOptions, ImportPlan, Refusal, keep_passwords, loses_password,
+    needs_password,
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -31,6 +34,8 @@ pub struct Imported {
     pub count: usize,
     /// The number of those that were created or changed.
     pub changed: usize,
+    /// The objects that get another value. Only a rehearsal lists them.
+    pub replaced: Vec<String>,
     /// The location that must be durable before the caller reports success.
     pub durable: Option<Location>,
     /// A line for each user who has got the default password. The caller shows them.
@@ -150,13 +155,29 @@ impl Definitions {
         vhost: Option<&str>,
         user: Option<&str>,
     ) -> Result<(Imported, Vec<String>), ImportError> {
+        self.run(self.plan(file, vhost, user)?, None)
+    }
+
+    /// Takes the steps of [`Self::plan`], on the node or in a rehearsal.
+    ///
+    /// # Errors
+    /// As [`Self::import`].
+    pub fn run(
+        &self,
+        plan: ImportPlan,
+        rehearsal: Option<&dyn Rehearsal>,
+    ) -> Result<(Imported, Vec<String>), ImportError> {
         let mut import = Import::new(&self.base, &self.metadata);
-        let plan = self.plan(file, vhost, user)?;
+        import.rehearsal = rehearsal;
         self.import_plan(&mut import, plan)?;
         self.finish_import(&mut import)
     }
 
-    fn plan(
+    /// Reads the steps of an import from its file. The arguments are those of [`Self::import`].
+    ///
+    /// # Errors
+    /// The file is malformed, or breaks a rule for passwords.
+    pub fn plan(
         &self,
         file: &[u8],
         vhost: Option<&str>,
@@ -208,10 +229,12 @@ impl Definitions {
                     self.queues.place_partition(super_stream, *order, declare);
                 }
             }
-            let warning = rotations::warning(&step, &self.base.topology());
+            let warning = rotations::warning(&step, &import.topology());
             import.warnings.extend(warning);
             if let Command::SetParameter(set) = &mut step.command {
-                let topology = self.base.topology();
+                let original = plan.original_vhost.as_deref();
+                let has_moved = original.is_some_and(|original| links::follow_vhost(set, original));
+                let topology = import.topology();
                 let vhost = topology.vhost(&set.vhost);
                 if let Some(present) = vhost.and_then(|v| v.parameter(&set.component, &set.name)) {
                     keep_passwords(&mut set.value, present);
@@ -223,6 +246,17 @@ impl Definitions {
                         ));
                         continue;
                     }
+                } else if plan.omits_passwords && needs_password(&set.value) {
+                    import.warnings.push(format!(
+                        "{}: the export omits its password, so set it again with the password",
+                        step.object
+                    ));
+                }
+                if has_moved && !step.is_in_effect(&topology) {
+                    import.warnings.push(format!(
+                        "{}: its local URIs now name this virtual host instead of the exported one",
+                        step.object
+                    ));
                 }
             }
             if let Err(refusal) = check_parameter(validate, &step.command) {
@@ -244,14 +278,17 @@ impl Definitions {
             import.add(step)?;
         }
         import.flush()?;
-        // A skipped object may come from another client's command that has not reached all nodes,
-        // or the disk.
-        self.metadata
-            .wait_for_propagation()
-            .map_err(ImportError::NotPropagated)?;
-        import.imported.durable = import.imported.durable.max(self.metadata.unsynced_change());
-        let (objects, changed) = (import.imported.count, import.imported.changed);
-        leveret_audit::note(&format!("objects={objects} changed={changed}"));
+        let is_real = import.rehearsal.is_none();
+        if is_real {
+            // A skipped object may come from another client's command that has not reached all
+            // nodes, or the disk.
+            self.metadata
+                .wait_for_propagation()
+                .map_err(ImportError::NotPropagated)?;
+            import.imported.durable = import.imported.durable.max(self.metadata.unsynced_change());
+            let (objects, changed) = (import.imported.count, import.imported.changed);
+            leveret_audit::note(&format!("objects={objects} changed={changed}"));
+        }
         let imported = std::mem::take(&mut import.imported);
         let mut warnings = std::mem::take(&mut import.warnings);
         for (step, refusal) in &import.unbound {
@@ -261,7 +298,7 @@ impl Definitions {
             warnings.truncate(WARNINGS_MAX);
             warnings.push(format!("{more} more warnings are not shown"));
         }
-        for warning in &warnings {
+        for warning in warnings.iter().filter(|_| is_real) {
             tracing::warn!(
                 detail = warning.as_str(),
                 "a definition was not imported as written; the rest is in effect. Correct the file \
@@ -271,26 +308,27 @@ impl Definitions {
         Ok((imported, warnings))
     }
 
-    /// Like [`Definitions::import_with_warnings`], but returns `None` for the file of the last
-    /// import that was to be skipped if unchanged.
+    /// Whether this file was the last one of [`Self::run_and_remember`].
+    pub fn is_unchanged(&self, file: &[u8]) -> bool {
+        self.base.topology().imported_hash() == Some(hash_of([file]).as_str())
+    }
+
+    /// Like [`Definitions::run`] for the `plan` of `file`, and stores the file's hash.
     ///
     /// # Errors
     /// As [`Definitions::import`].
-    pub fn import_if_changed(
+    pub fn run_and_remember(
         &self,
+        plan: ImportPlan,
         file: &[u8],
-    ) -> Result<Option<(Imported, Vec<String>)>, ImportError> {
-        let hash = hash_of([file]);
-        if self.base.topology().imported_hash() == Some(hash.as_str()) {
-            return Ok(None);
-        }
-        let (mut imported, warnings) = self.import_with_warnings(file, None, None)?;
+    ) -> Result<(Imported, Vec<String>), ImportError> {
+        let (mut imported, warnings) = self.run(plan, None)?;
         let (_, durable) = self
             .metadata
-            .submit_and_wait(&Command::SetImportedHash(hash))
+            .submit_and_wait(&Command::SetImportedHash(hash_of([file])))
             .map_err(|refusal| ImportError::Refused("the file's hash".to_owned(), refusal))?;
         imported.durable = imported.durable.max(durable);
-        Ok(Some((imported, warnings)))
+        Ok((imported, warnings))
     }
 }
 

@@ -60,6 +60,11 @@ impl Messages {
                 "a job on all queues needs the condition 'stuck'",
             ));
         }
+        if order.plan.is_some() {
+            return Err(Refusal::precondition(
+                "only a job on one queue takes a plan",
+            ));
+        }
         self.check_filter(&order.filter)?;
         order.clone().take_destination(None)?;
         let status = self.new_status(caller, (vhost, ""), &order, new_job_number());

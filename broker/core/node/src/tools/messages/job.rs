@@ -6,6 +6,7 @@
 //! every match, a third pass counts those that are still in the queue.
 
 use std::cell::Cell;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use leveret_audit::{Origin, Pending};
 use leveret_bytes::QueueId;
 use leveret_host::Age;
 use leveret_queue::{Receipt, Seq};
+use leveret_stats::plan::{Harm, OUTDATED, Selection};
 use leveret_topology::{QueueInfo, QueueType, Refusal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -49,6 +51,12 @@ pub(super) struct Plan {
     /// The destinations may drop messages for their length limits.
     #[serde(default)]
     pub allows_drops: bool,
+    /// Unacknowledged messages do not match.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_only_waiting: bool,
+    /// What the user has confirmed. A job that resumes keeps only its range, in [`Progress`].
+    #[serde(skip)]
+    pub confirmed: Option<Harm>,
     pub caller: SavedCaller,
     pub origin: Option<Origin>,
     /// The queue time at which the conditions on a message's age apply.
@@ -320,6 +328,15 @@ impl Job {
         self.plan.order.action != "copy" && self.queue.kind != QueueType::Stream
     }
 
+    /// The mode of a scan that finds the matches, and reserves none.
+    fn matching_mode(&self) -> Mode {
+        if self.plan.takes_only_waiting {
+            Mode::Waiting
+        } else {
+            Mode::AnyState
+        }
+    }
+
     fn is_cancelled(&self) -> bool {
         self.status.lock().is_cancelled
     }
@@ -355,10 +372,11 @@ impl Job {
     fn check(&self, progress: &mut Progress) -> Result<()> {
         let limit = self.plan.order.limit.map_or(u64::MAX, u64::from);
         let mut scan = Scan::new(self.plan.order.filter.clone(), 0);
-        (scan.mode, scan.limit) = (Mode::AnyState, limit);
+        (scan.mode, scan.limit) = (self.matching_mode(), limit);
         scan.seqs = progress.seqs.clone();
         let (mut first, mut end, mut matched) = (u64::MAX, 0, 0);
-        let mut limits = LimitCheck::new(&self.tools);
+        let (mut limits, mut harm, mut unacked) =
+            (LimitCheck::new(&self.tools), Harm::default(), 0);
         while !scan.is_finished() && !self.must_stop() {
             let page = self.next_page(&mut scan)?;
             // A job that resumes must leave alone the messages that arrived after its start.
@@ -367,29 +385,57 @@ impl Job {
             for found in &page.found {
                 (first, end) = (first.min(found.seq), found.seq + 1);
                 matched = limit.min(matched + 1);
+                unacked += u64::from(found.state == State::Unacked);
                 if found.state == State::Unacked && self.removes() {
                     // A job with a limit takes a later match in its place.
                     scan.limit = scan.limit.saturating_add(1);
                     continue;
                 }
-                self.check_match(found, &mut limits).map_err(|refusal| {
-                    let text = format!(
-                        "cannot {} message {}: {}. Nothing was changed",
-                        self.plan.order.action, found.seq, refusal.text
-                    );
-                    Refusal::new(refusal.reply_code, text)
-                })?;
+                self.check_match(found, &mut limits, &mut harm)
+                    .map_err(|refusal| {
+                        let text = format!(
+                            "cannot {} message {}: {}. Nothing was changed",
+                            self.plan.order.action, found.seq, refusal.text
+                        );
+                        Refusal::new(refusal.reply_code, text)
+                    })?;
             }
             let mut status = self.status.lock();
             status.scanned += page.scanned;
             (status.total, status.matched) = (page.total.max(status.scanned), matched);
+            status.unacknowledged = NonZeroU64::new(unacked);
         }
-        (progress.seqs, progress.left) = (first..end, Some(matched));
+        (progress.seqs, progress.left) = (first.min(end)..end, Some(matched));
+        let selection = Selection {
+            messages: matched,
+            seqs: progress.seqs.clone(),
+        };
+        self.compare(harm, selection)
+    }
+
+    /// Gives a dry run its token, and fails a job that would do more than its user has confirmed.
+    fn compare(&self, mut harm: Harm, selection: Selection) -> Result<()> {
+        let (order, matched) = (&self.plan.order, selection.messages);
+        harm.name((&order.action, self.plan.allows_drops));
+        harm.count("matches", Some(matched));
+        harm.select(self.queue.id, selection);
+        let mut status = self.status.lock();
+        status.plan = order.dry_run.then(|| harm.to_string());
+        status.outdated =
+            (self.plan.confirmed.as_ref()).is_some_and(|known| !known.covers(&harm, false));
+        if status.outdated {
+            return Err(Refusal::precondition(OUTDATED));
+        }
         Ok(())
     }
 
     /// Routes a match, and counts it for its destinations.
-    fn check_match(&self, found: &Found, limits: &mut LimitCheck<'_>) -> Result<()> {
+    fn check_match(
+        &self,
+        found: &Found,
+        limits: &mut LimitCheck<'_>,
+        harm: &mut Harm,
+    ) -> Result<()> {
         let Some(publisher) = self.publisher() else {
             return Ok(());
         };
@@ -399,6 +445,7 @@ impl Job {
         }
         let destinations = &mut self.status.lock().destinations;
         for queue in routed.queues {
+            harm.name(&queue.name);
             if let Some(count) = destinations.get_mut(&*queue.name) {
                 *count += 1;
             } else if destinations.len() < DESTINATIONS_MAX {
@@ -446,7 +493,7 @@ impl Job {
         if removes {
             scan.mode = Mode::Reserve(self.plan.number);
         } else {
-            scan.mode = Mode::AnyState;
+            scan.mode = self.matching_mode();
         }
         if self.plan.destination.is_some() {
             scan.body.end = u32::MAX;
@@ -502,8 +549,13 @@ impl Job {
         // `execute` has ended its last batch, also one from before an interruption.
         self.has_open_batch.set(false);
         let mut scan = Scan::new(self.plan.order.filter.clone(), 0);
-        scan.mode = Mode::AnyState;
+        scan.mode = self.matching_mode();
         scan.seqs.end = progress.seqs.end;
+        if let Some(selection) =
+            (self.plan.confirmed.as_ref()).and_then(|harm| harm.selection(self.queue.id))
+        {
+            scan.seqs.start = selection.seqs.start;
+        }
         scan.limit = progress.left.unwrap_or(0);
         let mut left = 0;
         while !scan.is_finished() && !self.must_stop() {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_bytes::QueueId;
-use leveret_topology::{QueueInfo, QueueType, Refusal, Tenant};
+use leveret_stats::plan::{Harm, OUTDATED};
+use leveret_topology::{Expectation, QueueInfo, QueueType, Refusal, Tenant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -45,6 +46,15 @@ pub(super) struct Order {
     /// A task has this in its [`Plan`], because every release refuses unknown fields of an order.
     #[serde(default, skip_serializing)]
     allow_drops: bool,
+    /// Leaves unacknowledged messages out, as a search does. A task has this in its [`Plan`] too.
+    #[serde(default, skip_serializing)]
+    waiting_only: bool,
+    /// The `queue_id` of the search from which the filter has its `ids`.
+    #[serde(default, skip_serializing)]
+    queue_id: Option<QueueId>,
+    /// The token of the dry run that the user has confirmed.
+    #[serde(default, skip_serializing)]
+    pub plan: Option<String>,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -58,13 +68,35 @@ struct Target {
 impl Order {
     /// Refuses to delete every message merely because the request lacks a filter.
     fn check_selection(&self) -> Result<()> {
-        let selects = self.all || self.limit.is_some() || self.filter != Filter::default();
+        let is_bounded = self.limit.is_some() || self.plan.is_some();
+        let selects = self.all || is_bounded || self.filter != Filter::default();
         if self.action == "delete" && !self.dry_run && !selects {
             return Err(Refusal::precondition(
                 "a delete needs a filter or a limit. To delete every message, set 'all' to true",
             ));
         }
         Ok(())
+    }
+
+    /// The plan that the user has confirmed, if any. Refuses a queue that has replaced the one which
+    /// the user has seen, because its messages have the same ids.
+    fn confirmed(&self, queue: &QueueInfo) -> Result<Option<Harm>> {
+        let harm = self.plan.as_deref().map(str::parse::<Harm>).transpose();
+        let harm = harm.map_err(Refusal::precondition)?;
+        if self.queue_id.is_some_and(|id| id != queue.id) {
+            let text = format!(
+                "nothing was changed, because {} was deleted and declared again. Search it again",
+                queue.resource()
+            );
+            return Err(Refusal::new(Expectation::UNMET, text));
+        }
+        if harm
+            .as_ref()
+            .is_some_and(|harm| harm.selection(queue.id).is_none())
+        {
+            return Err(Refusal::new(Expectation::UNMET, OUTDATED));
+        }
+        Ok(harm)
     }
 
     /// Checks the action, and returns where it publishes.
@@ -129,6 +161,15 @@ pub(super) struct Status {
     /// The matches that a finished move, replay or delete has left in the queue.
     #[serde(default)]
     pub left: u64,
+    /// The matches that consumers had unacknowledged during the check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unacknowledged: Option<NonZeroU64>,
+    /// The token of a finished dry run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    /// The job has failed because its confirmed plan no longer covers it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outdated: bool,
     /// The number of matches for each queue.
     pub destinations: BTreeMap<String, u64>,
     /// The number of matches in each queue, for a job on all queues.
@@ -305,6 +346,11 @@ impl Messages {
             order.check_selection()?;
         }
         caller.check_not_exclusive(&queue)?;
+        let confirmed = order.confirmed(&queue)?;
+        let mut progress = Progress::default();
+        if let Some(selection) = confirmed.as_ref().and_then(|harm| harm.selection(queue.id)) {
+            progress.seqs = selection.seqs.clone();
+        }
         let number = new_job_number();
         let status = self.new_status(caller, (&queue.vhost, &queue.name), &order, number);
         let id = &status.id;
@@ -331,6 +377,8 @@ impl Messages {
             number,
             queue: queue.id,
             allows_drops: order.allow_drops,
+            takes_only_waiting: order.waiting_only,
+            confirmed,
             order,
             destination,
             caller: SavedCaller::of(caller),
@@ -340,7 +388,7 @@ impl Messages {
         let job = Job::new(self, caller.clone(), queue, plan, status, None);
         job.publisher()
             .map_or(Ok(()), |publisher| publisher.check_destination())?;
-        self.spawn_job(job, Progress::default(), caller.is_administrator)
+        self.spawn_job(job, progress, caller.is_administrator)
     }
 
     /// Runs a job on a thread of its own, and returns its status.

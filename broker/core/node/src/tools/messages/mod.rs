@@ -34,7 +34,7 @@ use serde_json::Value;
 pub use self::access::Caller;
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::queues::reports::message_keys::Holder;
-use crate::queues::search::{Filter, Finder, Scan, unavailable};
+use crate::queues::search::{Filter, Finder, unavailable};
 use crate::replicas::rpc::REQUEST_TIMEOUT;
 use crate::replicas::rpc::query::{Answers, Query};
 use crate::{Base, MetadataLog, QueueReports, Queues, Rules};
@@ -252,9 +252,7 @@ impl Messages {
     /// # Errors
     /// The stream was deleted, or no leader answers.
     pub fn stream_end(&self, stream: &QueueInfo) -> Result<i64> {
-        // No message has the number 0, so the leader reads none.
-        let mut scan = Scan::new(Filter::of_ids([0]), 0);
-        let end = self.finder.next_page(stream, &mut scan)?.rest.end;
+        let end = self.finder.end(stream)?;
         Ok(i64::try_from(end.saturating_sub(1)).unwrap_or(i64::MAX))
     }
 

@@ -82,7 +82,7 @@ impl Messages {
             }
             bytes < REPLY_BYTES
         })?;
-        reply["messages"] = messages.into();
+        (reply["messages"], reply["queue_id"]) = (messages.into(), json!(queue.id));
         Ok(reply)
     }
 

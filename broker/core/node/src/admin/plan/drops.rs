@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use leveret_bytes::QueueId;
 use leveret_queue::Seq;
+use leveret_stats::plan::{Level, Plan, PlannedDrop, some_of};
 use leveret_topology::setting::{EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES};
-use leveret_topology::{Overflow, QueueInfo, QueueType};
+use leveret_topology::{Overflow, QueueInfo, QueueType, Topology};
 
-use super::PreviewedDrop;
 use crate::QueueReports;
 use crate::admin::Admin;
 use crate::queues::reports::contents::{QueueCensus, QueueCounts};
 use crate::queues::search::{Filter, Finder, Scan};
 
-/// The pages of up to 1,000 messages that one preview reads. It estimates the rest.
+/// The pages of up to 1,000 messages that one plan reads. It estimates the rest.
 const PAGES_MAX: usize = 200;
-/// The reads of one message, or of a length, that one preview spends on estimates for streams.
+/// The reads of one message, or of a length, that one plan spends on estimates for streams.
 const PROBES_MAX: usize = 1000;
 
-/// The reads that a preview has left.
+/// The reads that a plan has left.
 struct Budget {
     pages: usize,
     probes: usize,
@@ -35,8 +35,8 @@ impl Budget {
 }
 
 /// The limits at which a queue removes its oldest messages.
-#[derive(Clone, Copy)]
-struct Limits {
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Limits {
     age_ms: u64,
     messages: u64,
     bytes: u64,
@@ -45,7 +45,7 @@ struct Limits {
 }
 
 impl Limits {
-    fn of(queue: &QueueInfo) -> Limits {
+    pub fn of(queue: &QueueInfo) -> Limits {
         let settings = &queue.settings;
         let limit =
             |value: Option<u64>, applies: bool| value.filter(|_| applies).unwrap_or(u64::MAX);
@@ -57,36 +57,74 @@ impl Limits {
             unused_ms: limit(settings.expires_ms, true),
         }
     }
+
+    /// The limits that a queue has met once it has had these, and then `next`. It does not expire in
+    /// the moment between them.
+    pub fn then(self, next: Limits) -> Limits {
+        Limits {
+            age_ms: self.age_ms.min(next.age_ms),
+            messages: self.messages.min(next.messages),
+            bytes: self.bytes.min(next.bytes),
+            unused_ms: next.unused_ms,
+        }
+    }
 }
 
-/// Whether a queue gets a lower limit of any kind.
-pub(super) fn may_drop(before: &QueueInfo, after: &QueueInfo) -> bool {
-    let (before, after) = (Limits::of(before), Limits::of(after));
-    after.age_ms < before.age_ms
-        || after.messages < before.messages
-        || after.bytes < before.bytes
-        || after.unused_ms < before.unused_ms
+/// A queue that gets a lower limit of any kind.
+pub(super) struct Limited {
+    /// The queue after the request.
+    pub queue: Arc<QueueInfo>,
+    lowest: Limits,
+    expires_sooner: bool,
 }
 
-/// The drops of queues, each of which is given before and after the change. Adds the streams that
-/// exceed the budget to `uncounted`.
+impl Limited {
+    /// `lowest` has the lowest limits that the queue has between `before` and `after`.
+    pub fn new(
+        topology: &Topology,
+        before: &QueueInfo,
+        after: &Arc<QueueInfo>,
+        lowest: Limits,
+    ) -> Option<Limited> {
+        let before = Limits::of(before);
+        let expires_sooner = lowest.unused_ms < before.unused_ms && !topology.is_pinned(after);
+        let is_lower = expires_sooner
+            || lowest.age_ms < before.age_ms
+            || lowest.messages < before.messages
+            || lowest.bytes < before.bytes;
+        is_lower.then(|| Limited {
+            queue: Arc::clone(after),
+            lowest,
+            expires_sooner,
+        })
+    }
+}
+
+/// Adds the drops of queues to `plan`, and the streams that exceed the budget to `uncounted`.
+/// Returns the queues that expire unless a client uses them.
 pub(super) fn predict(
     admin: &Admin,
     census: &QueueCensus,
-    queues: &[(Arc<QueueInfo>, Arc<QueueInfo>)],
+    queues: &[Limited],
     uncounted: &mut BTreeSet<QueueId>,
-) -> Vec<PreviewedDrop> {
+    plan: &mut Plan,
+) -> Vec<Arc<QueueInfo>> {
     let finder = Finder::new(&admin.base, &admin.queues);
-    let mut drops = Vec::new();
+    let (mut expiring, mut in_passing) = (Vec::new(), Vec::new());
     let mut budget = Budget {
         pages: PAGES_MAX,
         probes: PROBES_MAX,
     };
-    for (before, queue) in queues {
+    for Limited {
+        queue,
+        lowest,
+        expires_sooner,
+    } in queues
+    {
         let Some(counts) = census.of(queue) else {
             continue;
         };
-        let mut trim = Trim::new(queue, &counts);
+        let mut trim = Trim::new(queue, *lowest, &counts);
         if queue.kind == QueueType::Stream && trim.limits.bytes < u64::MAX {
             if budget.take_probe().is_none() {
                 uncounted.insert(queue.id);
@@ -100,13 +138,32 @@ pub(super) fn predict(
             uncounted.insert(queue.id);
             continue;
         }
-        let depth = &counts.view.depth;
-        if trim.limits.unused_ms < Limits::of(before).unused_ms && depth.consumers == 0 {
-            trim.remove(EXPIRES.key, trim.messages, trim.bytes, false);
+        if !trim.drops.is_empty() && *lowest != Limits::of(queue) {
+            in_passing.push(queue.name.as_str());
         }
-        drops.append(&mut trim.drops);
+        if *expires_sooner && counts.view.depth.consumers == 0 {
+            trim.remove(EXPIRES.key, trim.messages, trim.bytes, false);
+            expiring.push(Arc::clone(queue));
+        }
+        if let dropped @ 1.. = trim
+            .drops
+            .iter()
+            .map(|dropped| dropped.messages)
+            .sum::<u64>()
+        {
+            plan.harm.count(("dropped", queue.id.0), Some(dropped));
+        }
+        plan.drops.append(&mut trim.drops);
     }
-    drops
+    if !in_passing.is_empty() {
+        let text = format!(
+            "Policies take effect in the order of the file, so a lower limit applies for a moment to \
+             {}. Reorder them to keep more messages.",
+            some_of(in_passing.into_iter())
+        );
+        plan.say(Level::Harm, text);
+    }
+    expiring
 }
 
 /// Removes a queue's oldest messages in thought.
@@ -118,14 +175,14 @@ struct Trim<'a> {
     bytes: u64,
     /// What the limit of bytes counts for a message besides its body.
     average_overhead: u64,
-    drops: Vec<PreviewedDrop>,
+    drops: Vec<PlannedDrop>,
 }
 
 impl<'a> Trim<'a> {
-    fn new(queue: &'a QueueInfo, counts: &QueueCounts<'_>) -> Trim<'a> {
+    fn new(queue: &'a QueueInfo, limits: Limits, counts: &QueueCounts<'_>) -> Trim<'a> {
         Trim {
             queue,
-            limits: Limits::of(queue),
+            limits,
             messages: counts.view.depth.ready + counts.retrying,
             bytes: counts.view.depth.ready_bytes,
             average_overhead: 0,
@@ -164,7 +221,8 @@ impl<'a> Trim<'a> {
             return;
         }
         let has_exchange = self.queue.settings.dead_letter_exchange.is_some();
-        self.drops.push(PreviewedDrop {
+        self.drops.push(PlannedDrop {
+            vhost: Some(self.queue.vhost.clone()),
             queue: self.queue.name.clone(),
             messages,
             bytes,

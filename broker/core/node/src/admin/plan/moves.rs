@@ -5,43 +5,34 @@ use std::sync::Arc;
 
 use leveret_bytes::{GroupId, NodeId, QueueId};
 use leveret_replication::Bundle;
+use leveret_stats::plan::{PlannedMove, PlannedNode};
 use leveret_topology::{MoveObstacle, Name, NodeInfo, Outlook, QueueInfo, Topology};
 use litemap::LiteMap;
 
-use super::{PreviewedMove, PreviewedNode};
 use crate::admin::moves::unread;
 use crate::membership::moves::QueueMover;
 use crate::membership::moves::rehearsal::{Delay, Rehearsal};
 use crate::membership::placement::{Conditions, balanced};
 use crate::queues::reports::contents::QueueCensus;
 
-const EARLIER_MOVES: &str = "It waits for the disk space that earlier moves give back.";
-
-impl PreviewedMove {
-    /// Why the move would wait until an operator acts.
-    pub fn obstacle(&self) -> Option<&str> {
-        let reason = self.waits_for.as_deref();
-        reason.filter(|reason| *reason != EARLIER_MOVES)
-    }
-}
-
-/// The moves of the queues of one virtual host.
+/// The moves of the queues of some virtual hosts.
 struct Report<'a> {
     topology: &'a Topology,
-    vhost: &'a Name,
-    moves: Vec<PreviewedMove>,
+    census: &'a QueueCensus,
+    vhosts: &'a BTreeSet<&'a Name>,
+    moves: Vec<PlannedMove>,
     /// The bytes that the moves need on each node.
     needed: LiteMap<NodeId, u64>,
 }
 
-/// The moves that follow if `queues` of `vhost` get other replicas, and the space that they need.
+/// The moves that follow if `queues` of `vhosts` get other replicas, and the space that they need.
 pub(super) fn predict(
     mover: &QueueMover,
     census: &QueueCensus,
     topology: &Topology,
-    vhost: &Name,
+    vhosts: &BTreeSet<&Name>,
     queues: &[Arc<QueueInfo>],
-) -> (Vec<PreviewedMove>, Vec<PreviewedNode>) {
+) -> (Vec<PlannedMove>, Vec<PlannedNode>) {
     let estimate = |id: &QueueId| {
         let counts = topology.queue_by_id(*id).and_then(|queue| census.of(queue));
         counts.map_or(Bundle::unread(*id, 0, 0), |counts| unread(counts.view))
@@ -62,7 +53,8 @@ pub(super) fn predict(
     let (unchanged, changed) = (unchanged.topology(), changed.topology());
     let mut report = Report {
         topology,
-        vhost,
+        census,
+        vhosts,
         moves: Vec::new(),
         needed: LiteMap::new(),
     };
@@ -91,7 +83,7 @@ pub(super) fn predict(
         report.reserve(&(&to - &from), &bundles);
         report.list(group, &to, &bundles, None);
     }
-    let node = |info: &NodeInfo| PreviewedNode {
+    let node = |info: &NodeInfo| PlannedNode {
         name: info.name.clone(),
         bytes_needed: report.needed.get(&info.id).copied().unwrap_or(0),
         bytes_available: space.available(info.id).unwrap_or(0),
@@ -103,7 +95,7 @@ pub(super) fn predict(
 
 fn reason(delay: &Delay) -> String {
     match delay {
-        Delay::EarlierMoves => EARLIER_MOVES.into(),
+        Delay::EarlierMoves => "It waits for the disk space that earlier moves give back.".into(),
         Delay::Obstacle(MoveObstacle::NoRoom(node)) => {
             format!("It waits for disk space on {node}, or for the end of its alarm.")
         }
@@ -135,16 +127,27 @@ impl Report<'_> {
             for (id, own) in &bundle.queues {
                 let queue = topology.queue_by_id(*id);
                 // The caller may have no access to other virtual hosts.
-                let Some(queue) = queue.filter(|queue| queue.vhost == *self.vhost) else {
+                let Some(queue) = queue.filter(|queue| self.vhosts.contains(&queue.vhost)) else {
                     continue;
                 };
                 let part = u128::from(bundle.bytes) * u128::from(*own) / u128::from(apart.max(1));
-                self.moves.push(PreviewedMove {
+                let has_leader = self.census.of(queue).is_some();
+                let waits_for = if has_leader {
+                    delay.map(reason)
+                } else {
+                    let nodes = Vec::from_iter(from.iter().map(Name::as_str)).join(", ");
+                    Some(format!(
+                        "It waits for a leader, because too few of its nodes answer: {nodes}."
+                    ))
+                };
+                self.moves.push(PlannedMove {
+                    vhost: Some(queue.vhost.clone()),
                     queue: queue.name.clone(),
                     from: from.clone(),
                     to: to.clone(),
-                    bytes: part as u64,
-                    waits_for: delay.map(reason),
+                    bytes: has_leader.then_some(part as u64),
+                    waits_for,
+                    is_blocked: !has_leader || matches!(delay, Some(Delay::Obstacle(_))),
                 });
             }
         }

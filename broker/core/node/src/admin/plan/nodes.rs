@@ -1,4 +1,4 @@
-//! Predicts which messages a command would lose. Nothing here changes any state.
+//! Predicts which messages are lost by a command that stops, resets or removes a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,56 +6,20 @@ use std::time::Duration;
 
 use leveret_bytes::{GroupId, NodeId};
 use leveret_cluster::is_durable;
+use leveret_stats::plan::{Extent, QueueLoss};
 use leveret_topology::{NodeState, QueueInfo};
 
-use super::{Admin, AdminError};
-use crate::QueueReports;
+use crate::admin::{Admin, AdminError};
 use crate::base::data_dir::{is_member_dir, replaced_file};
 use crate::membership::formation::JoinError;
 use crate::membership::members::MembershipError;
 use crate::replicas::group_majorities::view::GroupView;
 use crate::replicas::groups::member_ids::lacks_log;
 use crate::replicas::mode::ClusterParts;
+use crate::{QueueCensus, QueueReports};
 
 /// How long a prediction waits for this node's metadata to catch up.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The messages of a queue that a command would lose.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
-    /// Every message.
-    All,
-    /// The messages that are ready or wait for a retry.
-    Waiting,
-    /// The messages that a standalone node has not stored.
-    Transient,
-    /// The messages that no surviving replica has received.
-    Unreplicated,
-}
-
-/// A queue that would lose messages.
-#[derive(Debug)]
-pub struct QueueLoss {
-    /// The queue.
-    pub queue: Arc<QueueInfo>,
-    /// The messages that it would lose.
-    pub extent: Extent,
-    /// The number of those messages, or of all its messages for [`Extent::Unreplicated`].
-    /// `None` if no replica is reachable.
-    pub messages: Option<u64>,
-    /// The loss occurs only if these other unreachable nodes are forgotten too.
-    pub unless_started: Vec<String>,
-}
-
-impl QueueLoss {
-    /// Whether `forget_cluster_node` accepts this loss only with `--force`.
-    pub fn needs_force(&self) -> bool {
-        // A surviving replica may lack the latest messages, so its count proves nothing.
-        let has_messages = self.extent == Extent::Unreplicated || self.messages != Some(0);
-        // An exclusive queue ends with its client in any case.
-        has_messages && !self.queue.is_exclusive()
-    }
-}
 
 /// The losses of a command, by virtual host and queue name.
 type Losses = Result<Vec<QueueLoss>, AdminError>;
@@ -71,16 +35,15 @@ impl DryRun<'_> {
         let mut queues = Vec::from_iter(admin.base.topology().queues().filter_map(select));
         queues.sort_by(|(_, a), (_, b)| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
         let reports = QueueReports::new(&admin.base, &admin.queues);
-        let contents = reports.contents_everywhere(queues.iter().map(|(_, queue)| &**queue));
+        let contents = reports.contents(
+            &QueueCensus::take(&reports),
+            queues.iter().map(|(_, queue)| &**queue),
+        );
         let queues = queues.into_iter().zip(contents);
         let losses = queues.map(|((extent, queue), content)| QueueLoss {
             queue,
             extent,
-            messages: content.map(|content| match extent {
-                Extent::Waiting => content.waiting,
-                Extent::Transient => content.transient,
-                Extent::All | Extent::Unreplicated => content.all,
-            }),
+            messages: content.map(|content| content.of(extent)),
             unless_started: Vec::new(),
         });
         losses.collect()
@@ -190,7 +153,7 @@ impl DryRun<'_> {
     }
 
     /// The losses if the replicas on `node` are given up, and no unreachable node returns.
-    pub(super) fn without_replicas_of(
+    pub(in crate::admin) fn without_replicas_of(
         &self,
         cluster: &ClusterParts,
         node: NodeId,
