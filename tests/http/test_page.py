@@ -301,8 +301,8 @@ def test_what_browsers_cannot_name_is_refused(host, page, api):
     row = page.tab.get_by_role("row").filter(has=page.tab.get_by_role("cell", name=".", exact=True))
     row.get_by_role("button", name="Restart").click()
     page.says("leveret ctl")
+    page.tab.evaluate("document.getElementById('status').textContent = ''")
     row.get_by_role("button", name="Delete").click()
-    page.agree("Delete it")
     page.says("leveret ctl")
     assert {item["name"] for item in api.get(f"/parameters/shovel/{q(host)}").json} == {".", "restart"}
     assert {item["name"] for item in api.get(f"/queues/{q(host)}").json} >= {".", "contents"}

@@ -226,8 +226,7 @@ def test_actions_on_messages_name_their_object_and_take_only_that(page, vhost, n
     asks(page, f"Remove the first message of the queue q in {name}?")
     channel.call("basic.get", queue="q", no_ack=True)
     page.agree("Remove")
-    page.says("Other messages are at the head of the queue now")
-    submit(page, form, "Get messages")
+    asks(page, "the effect is no longer the one that was shown")
     page.agree("Remove")
     expect(form.get_by_label("Payload")).to_have_text(large.decode())
 

@@ -11,9 +11,11 @@ const READ_TIMEOUT_MS = 60_000;
 let authorization = sessionStorage.getItem(KEY);
 
 export class ApiError extends Error {
-  constructor(status, message) {
+  /** `plan` is the new plan of a request that its confirmed one no longer covers. */
+  constructor(status, message, plan) {
     super(message);
     this.status = status;
+    this.plan = plan;
   }
 }
 
@@ -89,14 +91,14 @@ async function ask(method, where, body, condition) {
     clearTimeout(timer);
     text = await response.text();
   } catch {
-    const onlyReads = method === "GET" || body?.dry_run || /\/messages\/(search|summary|export)$|\?dry_run=true$/.test(where);
+    const onlyReads = method === "GET" || body?.dry_run || /\/messages\/(search|summary|export)$|^dry-run\//.test(where);
     throw new ApiError(0, onlyReads ? "The node cannot be reached." : "The node did not answer, so it is unknown whether the change was made.");
   }
   if (!response.ok) {
     const value = valueOf(text);
     const reason = value && (value.reason || value.error);
     const words = reason ? readable(reason) : response.statusText;
-    throw new ApiError(response.status, `${response.status}: ${words}`);
+    throw new ApiError(response.status, `${response.status}: ${words}`, value?.plan);
   }
   return { text, tag: response.headers.get("ETag") };
 }
@@ -129,15 +131,17 @@ export async function read(where) {
 
 function callIf(method, where, body, condition, unmet = "Somebody has changed this meanwhile. Nothing was changed. Check it, and try again.") {
   return call(method, where, body, condition).catch((error) => {
-    throw error.status === 412 ? new ApiError(412, unmet) : error;
+    throw error.status === 412 && !error.plan ? new ApiError(412, unmet) : error;
   });
 }
 
 export const putIf = (where, body, condition) => callIf("PUT", where, body, condition);
-export const delIf = (where, condition) => callIf("DELETE", where, undefined, condition);
+
+/** Sends a request with further headers. */
+export const send = (method, where, body, headers) => call(method, where, body, headers);
 
 /** Creates an object, and never replaces one. `what` names it at the start of a sentence. */
-export const create = (where, body, what) => callIf("PUT", where, body, ABSENT.condition, `${what} exists already. Nothing was changed.`);
+export const create = (where, body, what, headers) => callIf("PUT", where, body, { ...ABSENT.condition, ...headers }, `${what} exists already. Nothing was changed.`);
 
 /** For `catch`: turns the node's refusal into `{error}`. If the node did not answer, the refresh still fails. */
 export function refusal(error) {

@@ -16,7 +16,7 @@ import { plainTable } from "./table.js";
 /**
  * @typedef {object} Change
  * @property {any} stored The object as it is now, or `null`.
- * @property {(where: string, body: unknown) => Promise<any>} put Fails if the object differs from `stored` by then.
+ * @property {(where: string, body: unknown, headers?: object) => Promise<any>} put Fails if the object differs from `stored` by then.
  */
 /** @typedef {(values: Values, change: Change) => Promise<unknown>} Submit Returns the notice. */
 /**
@@ -79,9 +79,10 @@ export function editForm({ fields, keys = [], find, where, toValues, submit, oth
     const isOther = !isSame(chosen, shownKeys);
     // The save will report the deletion.
     if (!isOther && existed && !values && edited.some(isTouched)) return;
-    for (const { field, input } of edited) {
-      const text = values ? textOfValue(field, values[field.name]) : blank.get(input);
-      if (!isTouched({ input }) || (isOther && existed)) setText(input, text);
+    // A choice never replaces typed text, and never brings back the defaults, which may grant everything.
+    for (const { field, input } of values ? edited : []) {
+      const text = textOfValue(field, values?.[field.name]);
+      if (!isTouched({ input })) setText(input, text);
       if (isOther || textOf(input) === text) input.dataset.base = text;
     }
     shownKeys = chosen;
@@ -95,7 +96,7 @@ export function editForm({ fields, keys = [], find, where, toValues, submit, oth
   async function combine(typed) {
     const { object: stored, condition } = existed || find(typed) ? await api.read(where(typed)) : api.ABSENT;
     /** @type {Change} */
-    const change = { stored, put: (path, body) => api.putIf(path, body, condition) };
+    const change = { stored, put: (path, body, headers) => api.putIf(path, body, { ...condition, ...headers }) };
     const theirs = stored ? toValues(stored, typed) : undefined;
     if (!theirs && existed) {
       startBlank();
@@ -126,9 +127,9 @@ export function editForm({ fields, keys = [], find, where, toValues, submit, oth
     try {
       const { values, change, kept } = await combine(typed);
       let isSaved = false;
-      const notice = await submit(values, { ...change, put: async (path, body) => {
-        const reply = await change.put(path, body);
-        isSaved ||= !path.includes("?dry_run");
+      const notice = await submit(values, { ...change, put: async (path, body, headers) => {
+        const reply = await change.put(path, body, headers);
+        isSaved ||= !path.startsWith("dry-run/");
         return reply;
       } });
       if (!isSaved) return notice;
@@ -146,6 +147,7 @@ export function editForm({ fields, keys = [], find, where, toValues, submit, oth
    */
   function choose(chosen) {
     for (const { field, input } of choosing) setText(input, chosen[field.name]);
+    for (const { input } of edited) input.dataset.base = textOf(input);
     update();
     if (element instanceof HTMLDetailsElement) element.open = true;
     edited[0].input.focus();

@@ -17,10 +17,6 @@ export function countOrUnknown(value) {
   return count(value) || "unknown";
 }
 
-export function countedOrUnknown(value, noun) {
-  return value === undefined || Number.isNaN(value) ? `an unknown number of ${noun}s` : counted(value, noun);
-}
-
 /** Says why the message counts of the overview or of a virtual host are not current; empty if they are. */
 export function staleness(totals) {
   if (!totals.queues_unavailable) return "";

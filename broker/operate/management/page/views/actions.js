@@ -1,8 +1,8 @@
 // Replays, moves, copies and deletes messages. The broker runs these as jobs, which outlive the page.
-// Each starts as a dry run, whose result the user confirms.
+// Each starts as a dry run, whose plan the user confirms and the job carries.
 
 import { h, attempt, fill, sure, tell } from "../dom.js";
-import { question, someOf } from "../action.js";
+import { CANCELLED, OUTDATED, question, someOf } from "../action.js";
 import { del, get, path, post } from "../api.js";
 import { count, counted, when } from "../format.js";
 import { refresh as again } from "../main.js";
@@ -25,6 +25,8 @@ import { checkDrops, DROPS_DONE, DROPS_HARM, exportMessages, importMessages } fr
  * @property {number} matched
  * @property {number} done
  * @property {Record<string, number>} destinations
+ * @property {string} [plan] The token of a finished dry run.
+ * @property {boolean} [outdated] The job has done nothing, because its plan no longer covers it.
  * @property {number} started_at
  */
 
@@ -65,11 +67,11 @@ async function follow(jobs, request, task) {
       failure = " The node does not answer now; the job continues.";
     }
   }
-  if (job.state === "failed") throw new Error(`${job.dry_run ? "Nothing was changed" : outcome(job)}: ${readable(job.error).replace(/ Nothing was changed$/, "")}`);
+  if (job.state === "failed" && !job.outdated) throw new Error(`${job.dry_run ? "Nothing was changed" : outcome(job)}: ${readable(job.error).replace(/ Nothing was changed$/, "")}`);
   return job;
 }
 
-/** @typedef {{action: string, filter: Record<string, any>, limit?: number, destination?: object, dry_run: boolean, allow_drops?: boolean}} Request */
+/** @typedef {{action: string, filter: Record<string, any>, limit?: number, destination?: object, dry_run: boolean, allow_drops?: boolean, queue_id?: number, waiting_only?: boolean}} Request */
 
 /** @type {(request: Request, matched: number) => string} Says which messages a job takes. */
 function scopeOf({ filter, limit }, matched) {
@@ -78,22 +80,23 @@ function scopeOf({ filter, limit }, matched) {
   return matched === limit ? `These are the oldest ${all}.` : `No message is selected, so these are all ${all}.`;
 }
 
-/** @type {(jobs: string, queue: string, request: Request, task: Task, changed: () => void) => Promise<string>} */
-async function runJob(jobs, queue, request, task, changed) {
-  const { result: plan, drops } = await checkDrops(request.allow_drops, (allow_drops) => follow(jobs, { ...request, allow_drops, rate: undefined, dry_run: true }, task));
-  const checkedAt = performance.now();
-  if (task.mustStop() || plan.state !== "done") return "Cancelled. Nothing was changed.";
+/** @type {(jobs: string, queue: string, request: Request, task: Task, changed: () => void, isAgain?: boolean) => Promise<string>} */
+async function runJob(jobs, queue, request, task, changed, isAgain = false) {
+  const { result: plan, drops } = await checkDrops(request.allow_drops, (allow_drops) => follow(jobs, { ...request, allow_drops, rate: undefined, dry_run: true }, task)).catch((error) => {
+    // The queue was replaced, so the results and the selection are those of another one.
+    if (error.status === 412) changed();
+    throw error;
+  });
+  if (task.mustStop() || plan.state !== "done") return CANCELLED;
   if (plan.matched === 0) return "No message matches.";
   const title = `${JOBS[request.action].verb} ${counted(plan.matched, "message")}`;
   const targets = Object.entries(plan.destinations ?? {}).map(([name, messages]) => `${count(messages)} to ${name}`);
   if (request.dry_run) return `Dry run: this would ${title.toLowerCase()}${targets.length ? ": " : ""}${targets.join(", ")}.${drops ? ` ${DROPS_HARM}` : ""}`;
   const isDelete = request.action === "delete";
-  const harms = [drops && h("b.bad", {}, DROPS_HARM), scopeOf(request, plan.matched), isDelete && "This cannot be undone."];
-  if (!await sure(question(`${title} from ${queue}?`, harms, !isDelete && h("pre", {}, targets.join("\n"))), title)) return "Cancelled. Nothing was changed.";
-  // Messages that have arrived since the check are not those that the user has confirmed.
-  const waited = Math.floor(performance.now() - checkedAt);
-  const filter = isDelete && !request.filter.ids ? { ...request.filter, older_than_ms: Math.max(waited, request.filter.older_than_ms ?? 0) } : request.filter;
-  const job = await follow(jobs, { ...request, filter, limit: plan.matched, allow_drops: drops || undefined }, task).finally(changed);
+  const harms = [isAgain && h("b.warn", {}, OUTDATED), drops && h("b.bad", {}, DROPS_HARM), scopeOf(request, plan.matched), isDelete && "This cannot be undone."];
+  if (!await sure(question(`${title} from ${queue}?`, harms, !isDelete && h("pre", {}, targets.join("\n"))), title)) return CANCELLED;
+  const job = await follow(jobs, { ...request, plan: plan.plan, allow_drops: drops || undefined }, task).finally(changed);
+  if (job.outdated) return runJob(jobs, queue, request, task, changed, true);
   const gone = job.matched < plan.matched ? ` The other ${count(plan.matched - job.matched)} no longer matched.` : "";
   return `${job.state === "cancelled" ? "Cancelled. " : ""}${outcome(job)}.${gone}${drops ? ` ${DROPS_DONE}` : ""}`;
 }
@@ -101,7 +104,7 @@ async function runJob(jobs, queue, request, task, changed) {
 /**
  * @param {string} where The queue's path in the API.
  * @param {string} queue Names the queue in a question.
- * @param {() => object} target Returns the filter of the messages to act on.
+ * @param {() => {filter: object, queue_id?: number}} target Returns the messages to act on, and the queue in which the search has found them.
  * @param {() => void} changed Called when the queue's messages may have changed.
  */
 export function actionsPanel(where, queue, target, changed) {
@@ -148,10 +151,11 @@ export function actionsPanel(where, queue, target, changed) {
     if (["import", "export"].includes(action.value)) addEventListener("beforeunload", warn);
     await status.run(async (task) => {
       if (action.value === "import") return importMessages(where, queue, file.files[0], options, task).finally(changed);
-      const request = { ...options, filter: target(), limit: Number(limit.value) || undefined };
+      const { filter, queue_id } = target();
+      const request = { ...options, filter, limit: Number(limit.value) || undefined };
       if (action.value === "export") return exportMessages(where, request, task);
       const to = kind.value === "queue" ? { queue: name.value } : { exchange: name.value, routing_key: key.value || undefined };
-      return runJob(jobs, queue, { ...request, action: action.value, destination: hasDestination() ? to : undefined }, task, changed);
+      return runJob(jobs, queue, { ...request, queue_id, waiting_only: true, action: action.value, destination: hasDestination() ? to : undefined }, task, changed);
     });
     removeEventListener("beforeunload", warn);
     dryRun.disabled = start.disabled = false;

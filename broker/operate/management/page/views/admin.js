@@ -1,10 +1,10 @@
 import { h, facts, fill } from "../dom.js";
-import { confirmAndRun, question } from "../action.js";
-import { create, get, del, path, view } from "../api.js";
+import { confirmPlan, withDrops } from "../action.js";
+import { create, get, path, view } from "../api.js";
 import { plainTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
-import { count, countedOrUnknown, countOrUnknown, duration, limitValue, rate, rateOf, staleness } from "../format.js";
+import { count, countOrUnknown, duration, limitValue, rate, rateOf, staleness } from "../format.js";
 import { administers, refresh as again, seeVhosts } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
 
@@ -31,19 +31,9 @@ export function vhosts() {
       return `Virtual host ${name} was added.`;
     },
   });
-  const remove = (name) => confirmAndRun({
-    ask: async () => {
-      const [v, queues] = await Promise.all([get(`vhosts/${path(name)}`), get(`queues/${path(name)}?page=1&page_size=1&columns=name`)]);
-      const messages = countedOrUnknown(v.queues_unavailable ? undefined : v.messages ?? 0, "message");
-      return question(`Delete the virtual host ${name}?`, [
-        `This deletes ${countedOrUnknown(queues.total_count, "queue")} with ${messages}, and all its exchanges, policies, shovels and permissions. Its connections are closed.`]);
-    },
-    verb: "Delete it",
-    run: async () => {
-      await del(`vhosts/${path(name)}`);
-      await seeVhosts();
-      return `Deleted the virtual host ${name}.`;
-    },
+  const remove = (name) => confirmPlan({
+    text: `Delete the virtual host ${name}?`, verb: "Delete it", where: () => `vhosts/${path(name)}`,
+    done: (reply) => seeVhosts().then(() => withDrops(`Deleted the virtual host ${name}.`, reply)),
   });
   async function refresh() {
     const all = await get("vhosts");

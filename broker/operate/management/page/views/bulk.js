@@ -1,61 +1,66 @@
 // The controls of the list of queues: actions on the selected queues, and the choice of columns.
 
 import { h, say, sure, tell } from "../dom.js";
-import { question } from "../action.js";
+import { confirmPlan, purged, question, sending, withDrops } from "../action.js";
 import { preference } from "../address.js";
 import { del, path, put } from "../api.js";
-import { counted, countedOrUnknown } from "../format.js";
+import { counted } from "../format.js";
 import { selection } from "../list.js";
 import { refresh } from "../main.js";
 
-/** @typedef {{vhost: string, name: string, type: string, exclusive: boolean, messages?: number, messages_ready?: number, messages_delayed?: number, consumers?: number}} Queue */
+/** @typedef {{vhost: string, name: string, type: string, exclusive: boolean}} Queue */
 
 /** These leave no room for names as long as OpenStack's. */
 const HIDDEN_BY_DEFAULT = "Type,Policy,Leader,Total,Acked";
 const hiddenColumns = preference("hide", "leveret-hidden-queue-columns", HIDDEN_BY_DEFAULT);
 
-/** @type {(queues: Queue[], of: (queue: Queue) => number | undefined, noun: string) => string} */
-function total(queues, of, noun) {
-  const sum = queues.reduce((before, queue) => before + (of(queue) ?? NaN), 0);
-  return countedOrUnknown(sum, noun);
-}
-
-/** @param {Queue[]} queues */
-export const purgeLoss = (queues) => `This deletes ${total(queues, (queue) => (queue.messages_ready ?? NaN) + (queue.messages_delayed ?? 0), "message")}.`;
-/** @param {Queue[]} queues */
-export const deletionLoss = (queues) =>
-  `This deletes ${total(queues, (queue) => queue.messages, "message")} and cancels ${total(queues, (queue) => queue.consumers, "consumer")}.`;
-
-/** @type {{verb: string, past: string, run: (where: string) => Promise<unknown>, loss?: (queues: Queue[]) => string, skips?: (queue: Queue) => boolean}[]} */
+/**
+ * An action has either `run` for each queue, or `done` for the result of one planned request.
+ * @type {{verb: string, past: string, skips: (queue: Queue) => boolean, run?: (where: string) => Promise<unknown>, done?: (queues: string, reply: any) => unknown}[]}
+ */
 const ACTIONS = [
   { verb: "Pause", past: "Paused", run: (where) => put(`${where}/pause`), skips: (queue) => queue.exclusive },
   { verb: "Resume", past: "Resumed", run: (where) => del(`${where}/pause`), skips: (queue) => queue.exclusive },
-  { verb: "Purge", past: "Purged", run: (where) => del(`${where}/contents`), loss: purgeLoss, skips: (queue) => queue.type === "stream" },
-  { verb: "Delete", past: "Deleted", run: (where) => del(where), loss: deletionLoss },
+  { verb: "Purge", past: "Purged", done: purged, skips: (queue) => queue.exclusive || queue.type === "stream" },
+  { verb: "Delete", past: "Deleted", done: (queues, reply) => withDrops(`Deleted ${queues}.`, reply), skips: (queue) => queue.exclusive && !queue.name.startsWith("amq.ending.") },
 ];
 
 export function bulkActions() {
   const label = h("span.quiet");
   const failures = h("pre.bad", { role: "alert", hidden: true });
   const buttons = ACTIONS.map((action) =>
-    h(action.loss ? "button.danger" : "button", { type: "button", disabled: true, onclick: () => apply(action) }, action.verb));
+    h(action.done ? "button.danger" : "button", { type: "button", disabled: true, onclick: () => apply(action) }, action.verb));
   const rows = selection((/** @type {Queue} */ it) => JSON.stringify([it.vhost, it.name]), (it) => it.name, (selected) => {
     tell(label, `${selected.length} selected`);
-    buttons.forEach((button, at) => { button.disabled = selected.every((queue) => ACTIONS[at].skips?.(queue)); });
+    buttons.forEach((button, at) => { button.disabled = selected.every((queue) => ACTIONS[at].skips(queue)); });
   });
 
   /** @param {typeof ACTIONS[number]} action */
-  async function apply({ verb, past, run, loss, skips }) {
-    const queues = rows.selected().filter((queue) => !skips?.(queue));
+  async function apply({ verb, past, run, done, skips }) {
+    const queues = rows.selected().filter((queue) => !skips(queue));
     const skipped = rows.selected().length - queues.length;
     const title = `${verb} ${counted(queues.length, "queue")}`;
     const names = h("pre", {}, queues.map((it) => `${it.name} in ${it.vhost}`).join("\n"));
-    if (!await sure(question(`${title}?`, [loss?.(queues), skipped > 0 && `This skips ${counted(skipped, "selected queue")} that cannot be ${past.toLowerCase()}.`], names), title)) return;
+    const skipping = skipped > 0 && `This skips ${counted(skipped, "selected queue")} that cannot be ${past.toLowerCase()}.`;
+    if (done) {
+      failures.hidden = true;
+      await confirmPlan({
+        text: `${title}?`, verb: title, where: () => `bulk/queues/${verb.toLowerCase()}`,
+        request: sending("POST", { queues: queues.map(({ vhost, name }) => ({ vhost, name })) }),
+        details: ({ effects }) => [skipping && h("p", {}, skipping), effects.length === 0 && names],
+        done: (reply) => {
+          rows.clear();
+          return done(counted(queues.length, "queue"), reply);
+        },
+      });
+      return;
+    }
+    if (!await sure(question(`${title}?`, [skipping], names), title)) return;
     rows.clear();
     const failed = [];
     for (const { vhost, name } of queues) {
       try {
-        await run(`queues/${path(vhost, name)}`);
+        await run?.(`queues/${path(vhost, name)}`);
       } catch (error) {
         failed.push(`${verb} failed for ${name}: ${/** @type {Error} */ (error).message}`);
       }

@@ -1,26 +1,11 @@
 import { h, attempt, fill, offer, warning } from "../dom.js";
-import { confirmAndRun, question } from "../action.js";
-import { post, text } from "../api.js";
+import { confirmPlan, sending, withDrops } from "../action.js";
+import { text } from "../api.js";
 import { count, counted } from "../format.js";
 import { parse } from "../json.js";
 import { inVhost, seeVhosts, session } from "../main.js";
 
-const listed = (title, lines, total = lines.length) => lines.length > 0 &&
-  [h("p", {}, total > lines.length ? `${title}, ${count(lines.length)} of ${count(total)}:` : `${title}:`), h("pre", {}, lines.join("\n"))];
-
-/** The question about an import, from its dry run. */
-function importQuestion(name, target, { totals, replaced, replaces_own_user: replacesOwn, policies, warnings }) {
-  const harmful = (field) => policies.filter((policy) => policy.totals[field] > 0);
-  return question(`Import ${name} into ${target}?`, [
-    ...harmful("dropped_messages").map((policy) => h("b.bad", {}, `The ${policy.object} drops ${counted(policy.totals.dropped_messages, "message")}.`)),
-    replacesOwn && h("b.bad", {}, "The file replaces your own password and tags, which can lock you out."),
-    ...policies.filter((policy) => policy.unknown_nodes?.length).map((policy) =>
-      h("b.bad", {}, `The ${policy.object} names ${policy.unknown_nodes.join(", ")}, which the cluster lacks. Other nodes would get the replicas.`)),
-    ...harmful("moves").map((policy) => `The ${policy.object} moves ${counted(policy.totals.moves, "queue")}.`),
-    (totals.unchecked_policies > 0 || harmful("uncounted_queues").length > 0) && h("span.warn", {}, "The effect of some policies is unknown. They may drop messages."),
-    `Of its ${counted(totals.objects, "object")}, this adds ${count(totals.added)} and replaces ${count(totals.replaced)}. Existing queues and exchanges stay as they are.`,
-  ], [listed("Replaced", replaced, totals.replaced), listed("Warnings", warnings, totals.warnings)]);
-}
+const listed = (title, lines) => lines.length > 0 && [h("p", {}, `${title}:`), h("pre", {}, lines.join("\n"))];
 
 export function definitions() {
   const where = inVhost("definitions");
@@ -35,25 +20,29 @@ export function definitions() {
   const load = () => {
     const [chosen] = file.files;
     fill(result);
-    return confirmAndRun({
-      verb: "Import it",
-      ask: async () => {
+    const request = (to, headers) => sending("POST", chosen)(to, headers).catch((cause) => {
+      if (cause.plan) throw cause;
+      const message = `${headers ? "The import stopped; any objects before this error stay imported." : "Nothing was imported."} ${cause.message}`;
+      fill(result, h("p.bad", {}, message));
+      throw new Error(message, { cause });
+    });
+    return confirmPlan({
+      text: `Import ${chosen?.name} into ${target}?`, verb: "Import it", request,
+      where: () => {
         if (!chosen) throw new Error("Choose a file first.");
-        const plan = await post(`${where}?dry_run=true`, chosen);
-        if (plan.totals.objects > 0) return importQuestion(chosen.name, target, plan);
-        fill(result, listed("Warnings", plan.warnings));
+        return `${where}?report=true`;
+      },
+      details: ({ totals, warnings }) => {
+        if (totals.objects > 0) return listed("Warnings", warnings);
+        fill(result, listed("Warnings", warnings));
         throw new Error(`${chosen.name} has no definitions for ${target}. Nothing was imported.`);
       },
-      run: async () => {
-        const { objects, changed, warnings } = await post(`${where}?report=true`, chosen).catch((cause) => {
-          const message = `The import stopped; the objects before this error stay imported. ${cause.message}`;
-          fill(result, h("p.bad", {}, message));
-          throw new Error(message, { cause });
-        });
+      done: (reply) => {
+        const { objects, changed, warnings } = reply;
         seeVhosts();
         const notice = `Imported ${chosen.name}: ${count(changed)} of ${counted(objects, "object")} created or changed.`;
-        fill(result, h("p", {}, notice), listed("Warnings", warnings));
-        return warnings.length ? warning(`${notice} ${counted(warnings.length, "warning")}: ${warnings[0]}`) : notice;
+        fill(result, h("p", {}, withDrops(notice, reply)), listed("Warnings", warnings));
+        return warnings.length ? warning(withDrops(`${notice} ${counted(warnings.length, "warning")}: ${warnings[0]}`, reply)) : withDrops(notice, reply);
       },
     });
   };

@@ -1,16 +1,15 @@
 import { h, facts, fill, warning } from "../dom.js";
-import { confirmAndRun, question, someOf } from "../action.js";
-import { create, get, post, del, path, view } from "../api.js";
+import { confirmPlan } from "../action.js";
+import { create, get, post, path, view } from "../api.js";
 import { pagedTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
-import { counted, countedOrUnknown, countOrUnknown, oneLine, rate, rateOf } from "../format.js";
+import { countOrUnknown, oneLine, rate, rateOf } from "../format.js";
 import { isSame } from "../json.js";
 import { inVhost, refresh as again, session } from "../main.js";
 import { settingBadges } from "../features.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { deduplicationTable } from "./deduplication.js";
-import { settingOf } from "./get.js";
 import { publishForm } from "./publish.js";
 
 const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-recent-history", "x-jms-topic", "x-delayed-message", "x-message-deduplication"];
@@ -70,21 +69,10 @@ const keyOf = (what, b) => [what, b.source, b.destination_type, b.destination, b
 
 /** A table of bindings, each with a button to remove it. */
 export function bindingTable(caption, where, column) {
-  const remove = (b) => confirmAndRun({
-    ask: async () => {
-      const source = `exchanges/${path(b.vhost, b.source)}`;
-      const [x, bindings] = await Promise.all([get(`${source}?columns=auto_delete`), get(`${source}/bindings/source?page=1&page_size=1`)]);
-      const match = [`the key “${b.routing_key}”`, oneLine(b.arguments)].filter(Boolean).join(" and ");
-      return question(`Remove the binding from ${b.source} to the ${b.destination_type} ${b.destination} in ${b.vhost}?`, [
-        `It has ${match}. A message that no other binding routes will be dropped.`,
-        x.auto_delete && bindings.total_count === 1 && h("b.bad", {}, `This also deletes the auto-delete exchange ${b.source}.`)]);
-    },
-    verb: "Remove it",
-    run: async () => {
-      const kind = b.destination_type === "queue" ? "q" : "e";
-      await del(`bindings/${path(b.vhost)}/e/${path(b.source)}/${kind}/${path(b.destination)}/${path(b.properties_key)}`);
-      return `Removed the binding from ${b.source} to ${b.destination}.`;
-    },
+  const remove = (b) => confirmPlan({
+    text: `Remove the binding from ${b.source} to the ${b.destination_type} ${b.destination} in ${b.vhost}?`, verb: "Remove it",
+    where: () => `bindings/${path(b.vhost)}/e/${path(b.source)}/${b.destination_type === "queue" ? "q" : "e"}/${path(b.destination)}/${path(b.properties_key)}`,
+    done: `Removed the binding from ${b.source} to ${b.destination}.`,
   });
   return pagedTable({ caption, where, named: false, pageSize: 25, key: caption, columns: [
     column,
@@ -108,35 +96,13 @@ export async function addBinding(vhost, source, kind, destination, binding) {
   return existed ? warning("This binding exists already. Nothing was changed.") : `Bound ${destination} to ${source}.`;
 }
 
-/** What the deletion of an exchange does to the objects that depend on it. */
-async function harmsOfDeletion(vhost, name) {
-  const where = `exchanges/${path(vhost, name)}`;
-  const columns = "columns=name,arguments,effective_policy_definition,policy";
-  const [x, out, into, queues, all, policies] = await Promise.all([
-    get(where), ...["source", "destination"].map((end) => get(`${where}/bindings/${end}?page=1&page_size=1`)),
-    get(`queues/${path(vhost)}?${columns}&disable_stats=true`), get(`exchanges/${path(vhost)}?${columns}&disable_stats=true`), get(`policies/${path(vhost)}`)]);
-  const alternateOf = (other) => other.arguments?.["alternate-exchange"] ?? policies.find((p) => p.name === other.policy)?.definition["alternate-exchange"];
-  const dying = queues.filter((q) => settingOf(q, "dead-letter-exchange") === name).map((q) => q.name);
-  const falling = all.filter((other) => alternateOf(other) === name).map((other) => other.name);
-  return [
-    x.delay_queue && x.messages_delayed !== 0 && h("b.bad", {}, `This deletes ${countedOrUnknown(x.messages_delayed, "delayed message")}.`),
-    dying.length > 0 && h("b.bad", {}, `It is the dead-letter exchange of ${someOf(dying)}. Their dead letters will reach no queue.`),
-    falling.length > 0 && h("b.bad", {}, `It is the alternate exchange of ${someOf(falling)}. Their unroutable messages will be dropped.`),
-    `This removes ${counted(out.total_count + into.total_count, "binding")}, and publishes to the exchange will fail.`,
-  ];
-}
-
 export function exchange(vhost, name) {
   const about = h("section");
   const rates = chart("Rates", rate);
   const where = `exchanges/${path(vhost, name)}`;
   const out = bindingTable("Bindings from this exchange", `${where}/bindings/source`, toDestination);
   const into = bindingTable("Bindings to this exchange", `${where}/bindings/destination`, fromSource);
-  const remove = () => confirmAndRun({
-    ask: async () => question(`Delete the exchange ${name} in ${vhost}?`, await harmsOfDeletion(vhost, name)),
-    verb: "Delete it", next: "#/exchanges",
-    run: () => del(where).then(() => `Deleted the exchange ${name}.`),
-  });
+  const remove = () => confirmPlan({ text: `Delete the exchange ${name} in ${vhost}?`, verb: "Delete it", where: () => where, done: `Deleted the exchange ${name}.`, next: "#/exchanges" });
   const bind = form({
     title: "Bind a queue or an exchange to this one", verb: "Bind",
     fields: [

@@ -1,7 +1,7 @@
 // Federation links and their upstreams.
 
 import { h, fill, attempt } from "../dom.js";
-import { confirmAndRun, question } from "../action.js";
+import { confirmPlan } from "../action.js";
 import { create, get, del, path } from "../api.js";
 import { editableTable, editForm, rowKey } from "../edit.js";
 import { plainTable } from "../table.js";
@@ -57,10 +57,8 @@ async function restart(link) {
 
 /** @param {Upstream} upstream */
 function remove({ vhost, name }) {
-  return confirmAndRun({
-    ask: () => question(`Delete the upstream ${name} in ${vhost}?`, ["Its links stop. Messages that wait on it stay there."]),
-    verb: "Delete it",
-    run: () => del(`${PARAMETERS}/${path(vhost, name)}`).then(() => `Deleted the upstream ${name}.`),
+  return confirmPlan({
+    text: `Delete the upstream ${name} in ${vhost}?`, verb: "Delete it", where: () => `${PARAMETERS}/${path(vhost, name)}`, done: `Deleted the upstream ${name}.`,
   });
 }
 

@@ -1,14 +1,14 @@
-import { h, fill, sure } from "../dom.js";
-import { confirmAndRun, question } from "../action.js";
+import { h, fill } from "../dom.js";
+import { CANCELLED, confirmPlan, planOf, runPlanned, withDrops } from "../action.js";
 import { options } from "../address.js";
-import { create, get, delIf, path, read } from "../api.js";
+import { create, get, path } from "../api.js";
 import { editableTable, editForm, rowKey } from "../edit.js";
 import { deliverySettings } from "../features.js";
 import { form, searchField } from "../form.js";
 import { hasWords, oneLine } from "../format.js";
 import { administers, inVhost, makesPolicies, refresh as again } from "../main.js";
+import { planView } from "../plan.js";
 import { vhostField } from "./exchanges.js";
-import { effectView, needsConsent } from "./policy_effect.js";
 
 /** Keys that RabbitMQ's page offers, with a value where there are few. */
 const KNOWN = [
@@ -26,39 +26,27 @@ const KNOWN_TO_OPERATORS = [
   ["Deliveries", { "delivery-rate": "", "delayed-retry-backoff": "exponential" }],
 ];
 
-/** Sends a change as a dry run. Resolves to its effect, or to the error of a cluster that cannot tell it now. */
-function dryRun(send) {
-  return send("?dry_run=true").catch((error) => {
-    if (error.status >= 500) return error;
-    throw error;
-  });
-}
-
-/** The question about a change, with its effect or with the error that prevented its dry run. */
-function withEffect(text, effect) {
-  return question(text, [], effect instanceof Error ? h("p.warn", {}, `The effect is unknown. ${effect.message}`) : effectView(effect));
-}
-
-/** Sets a policy through `write(where, body)`. `done` runs once it is set. */
+/** Sets a policy through `write(where, body, headers)`. `done` runs once it is set. */
 function policyActions(kind, target, done) {
   const preview = h(".wide", { "aria-live": "polite" });
   let edits = 0;
-  const send = ({ vhost, name, ...policy }, write) => (query = "") => write(`${kind}/${path(vhost, name)}${query}`, policy);
+  function requestOf(typed, write) {
+    const { vhost, name, ...policy } = { ...typed, ...target };
+    return { vhost, name, where: `${kind}/${path(vhost, name)}`, request: (where, headers) => write(where, policy, headers) };
+  }
   async function submit(typed, write) {
-    const values = { ...typed, ...target };
-    const effect = await dryRun(send(values, write));
-    const asks = effect instanceof Error || needsConsent(effect);
-    if (asks && !await sure(withEffect(`Set the policy ${values.name} in ${values.vhost}?`, effect), "Set it")) return "Cancelled. Nothing was changed.";
-    await send(values, write)();
+    const { vhost, name, where, request } = requestOf(typed, write);
+    const result = await runPlanned({ text: `Set the policy ${name} in ${vhost}?`, verb: "Set it", where, request, asksOnlyIfHarmful: true });
+    if (!result) return CANCELLED;
     fill(preview);
     done();
-    return `Policy ${values.name} is set.`;
+    return withDrops(`Policy ${name} is set.`, result.reply);
   }
   async function showPreview(typed, write) {
     const asked = edits;
-    const effect = await dryRun(send({ ...typed, ...target }, write));
-    if (effect instanceof Error) throw effect;
-    if (asked === edits) fill(preview, effectView(effect));
+    const { where, request } = requestOf(typed, write);
+    const plan = await planOf(where, request);
+    if (asked === edits) fill(preview, planView(plan));
     preview.firstChild?.firstChild.scrollIntoView({ block: "nearest" });
     return "";
   }
@@ -81,7 +69,7 @@ function policyFields(kind) {
 
 function addForm(kind, note) {
   const { preview, submit, showPreview, onInput } = policyActions(kind, {}, again);
-  const adding = (run) => (values) => run(values, (where, body) => create(where, body, `The policy ${values.name} in ${values.vhost}`));
+  const adding = (run) => (values) => run(values, (where, body, headers) => create(where, body, `The policy ${values.name} in ${values.vhost}`, headers));
   const [pattern, ...rest] = policyFields(kind);
   const element = form({
     title: `Add ${note}`, verb: "Add policy", footer: preview, submit: adding(submit), others: [["Preview", adding(showPreview)]],
@@ -105,19 +93,9 @@ function editor(kind, { vhost, name, pattern }, shared, close) {
 
 function section(kind, title, note, search) {
   const table = editableTable(kind, (...row) => editor(kind, ...row));
-  const remove = (p) => {
-    let clear;
-    return confirmAndRun({
-      ask: async () => {
-        const where = `${kind}/${path(p.vhost, p.name)}`;
-        const { condition } = await read(where);
-        clear = (query = "") => delIf(where + query, condition);
-        return withEffect(`Clear the policy ${p.name} in ${p.vhost}?`, await dryRun(clear));
-      },
-      verb: "Clear it",
-      run: () => clear().then(() => `Cleared the policy ${p.name}.`),
-    });
-  };
+  const remove = (p) => confirmPlan({
+    text: `Clear the policy ${p.name} in ${p.vhost}?`, verb: "Clear it", where: () => `${kind}/${path(p.vhost, p.name)}`, done: `Cleared the policy ${p.name}.`,
+  });
   const columns = [
     { name: "Virtual host", cell: (p) => p.vhost },
     { name: "Name", class: "wrap", cell: (p) => h("span", { "data-key": rowKey(p) }, p.name) },

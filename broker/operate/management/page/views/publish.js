@@ -1,5 +1,6 @@
 // The form that publishes a message.
 
+import { someOf } from "../action.js";
 import { path, post } from "../api.js";
 import { warning } from "../dom.js";
 import { form } from "../form.js";
@@ -29,6 +30,14 @@ function checked(typed) {
   }));
 }
 
+/** @param {{queue: string, certain: boolean}[]} duplicates */
+function duplicateNotice(duplicates) {
+  const queues = someOf([...new Set(duplicates.map(({ queue }) => queue))]);
+  return duplicates.every(({ certain }) => certain)
+    ? `The message is a duplicate, and was not stored in ${queues}.`
+    : `Published, but a duplicate was dropped in ${queues} at the same moment. It may be this message.`;
+}
+
 /**
  * @param {string} vhost
  * @param {string} exchange
@@ -45,11 +54,12 @@ export function publishForm(vhost, exchange, key) {
       { name: "payload", label: "Payload", type: "textarea" },
     ],
     submit: async (/** @type {import("../edit.js").Values} */ { routing_key, delivery_mode, headers, properties, payload }) => {
-      const { routed } = await post(`exchanges/${path(vhost, exchange || "amq.default")}/publish`, {
+      const { routed, duplicates = [] } = await post(`exchanges/${path(vhost, exchange || "amq.default")}/publish?report=true`, {
         routing_key, payload, payload_encoding: "string",
         properties: { ...checked(properties), delivery_mode: Number(delivery_mode), headers: Object.keys(headers).length ? headers : undefined },
       });
       refresh();
+      if (duplicates.length > 0) return warning(duplicateNotice(duplicates));
       return routed ? "Published." : warning("The message was routed to no queue, and is lost.");
     },
   });

@@ -1,5 +1,5 @@
 import { h, facts, fill, attempt, tell } from "../dom.js";
-import { confirmAndRun, question } from "../action.js";
+import { confirmPlan, purged } from "../action.js";
 import { create, get, put, del, path, view } from "../api.js";
 import { chart, points } from "../chart.js";
 import { pagedTable, plainTable } from "../table.js";
@@ -10,7 +10,7 @@ import { inVhost, refresh as again, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { localTable } from "../list.js";
 import { tabs } from "../tabs.js";
-import { bulkActions, columnMenu, deletionLoss, purgeLoss } from "./bulk.js";
+import { bulkActions, columnMenu } from "./bulk.js";
 import { getForm } from "./get.js";
 import { keysPanel } from "./keys.js";
 import { unackedPanel } from "./message.js";
@@ -126,22 +126,16 @@ export function queue(vhost, name) {
   const depth = chart("Messages", (v) => count(Math.round(v)));
   const rates = chart("Rates", rate);
   const messages = messagesPanel(where, `the queue ${name} in ${vhost}`);
-  const getting = getForm(where);
-  const purge = () => confirmAndRun({
-    ask: async () => question(`Purge the queue ${name} in ${vhost}?`, [purgeLoss([await get(where)])]),
-    verb: "Purge it",
-    run: async () => {
-      await del(`${where}/contents`);
+  const getting = getForm(where, `the queue ${name} in ${vhost}`);
+  const purge = () => confirmPlan({
+    text: `Purge the queue ${name} in ${vhost}?`, verb: "Purge it", where: () => `${where}/contents`,
+    done: (reply) => {
       messages.invalidate();
-      return `Purged the queue ${name}.`;
+      return purged(`the queue ${name}`, reply);
     },
   });
   const purging = h("button.danger", { type: "button", onclick: purge }, "Purge queue");
-  const remove = () => confirmAndRun({
-    ask: async () => question(`Delete the queue ${name} in ${vhost}?`, [deletionLoss([await get(where)])]),
-    verb: "Delete it", next: "#/queues",
-    run: () => del(where).then(() => `Deleted the queue ${name}.`),
-  });
+  const remove = () => confirmPlan({ text: `Delete the queue ${name} in ${vhost}?`, verb: "Delete it", where: () => where, done: `Deleted the queue ${name}.`, next: "#/queues" });
   const bind = form({
     title: "Bind this queue to an exchange", verb: "Bind",
     fields: [

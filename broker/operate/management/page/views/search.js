@@ -56,7 +56,7 @@ export function messagesPanel(where, queue) {
   /** @type {(string | null | undefined)[]} The cursor at which each page starts; `null` is the end. */
   let starts = [];
   let page = 0;
-  const state = /** @type {{search?: [object, number, typeof starts]}} */ (viewState());
+  const state = /** @type {{search?: [object, number, typeof starts], queueId?: number}} */ (viewState());
   if (state.search) [filter, page, starts] = state.search;
 
   const status = progress();
@@ -81,12 +81,12 @@ export function messagesPanel(where, queue) {
   ]);
   summary.element.hidden = true;
 
-  /** @returns {object} The filter for an action. */
+  /** The messages for an action. */
   function target() {
     const ids = rows.keys();
-    if (ids.length) return { ids };
+    if (ids.length) return { filter: { ids }, queue_id: state.queueId };
     if (JSON.stringify(readFilter()) !== JSON.stringify(filter)) throw new Error("The filter has changed. Search first, to see what it matches.");
-    return filter;
+    return { filter, queue_id: state.queueId };
   }
 
   /** @param {Message[]} messages */
@@ -126,6 +126,9 @@ export function messagesPanel(where, queue) {
       } while (cursor && found.length < PAGE_SIZE);
       [filter, page, starts] = [asked, wanted, [undefined, ...starts.slice(1, wanted + 1), cursor]];
       state.search = [filter, page, starts];
+      // A queue that is declared again gives the same ids to other messages.
+      if (state.queueId !== answer.queue_id) rows.clear();
+      state.queueId = answer.queue_id;
       draw(found);
       return `Found ${cursor ? "at least " : ""}${count(page * PAGE_SIZE + found.length)} of ${counted(answer.total, "message")}.`;
     });

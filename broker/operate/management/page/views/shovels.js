@@ -1,9 +1,9 @@
-import { h, attempt, sure } from "../dom.js";
-import { confirmAndRun, question } from "../action.js";
+import { h, attempt } from "../dom.js";
+import { CANCELLED, confirmPlan, runPlanned } from "../action.js";
 import { create, get, del, path } from "../api.js";
 import { editableTable, editForm, rowKey } from "../edit.js";
 import { form } from "../form.js";
-import { count } from "../format.js";
+import { count, counted } from "../format.js";
 import { isCutOff } from "../freshness.js";
 import { inVhost, makesPolicies, monitors, refresh as again } from "../main.js";
 import { readable } from "../reasons.js";
@@ -68,38 +68,16 @@ function parameters(vhost, values, stored) {
   return out;
 }
 
-/** Where an end is. An empty host is this broker. */
-function placeOf(value, side) {
-  const [, host = "", vhost = "%2F"] = /^\w+:\/\/([^/]*)(?:\/(.+))?/.exec(addresses([value[`${side}-uri`]].flat()[0])) ?? [];
-  const kind = KINDS.find((candidate) => `${side}-${candidate}` in value);
-  const isLocal = !host || value[`${side}-protocol`] === "local";
-  return { host: isLocal ? "" : host.toLowerCase().replace(/:5672$/, ""), vhost: new URLSearchParams(`v=${vhost.replaceAll("+", "%2B")}`).get("v"), kind, name: value[`${side}-${kind}`] };
-}
-
-const isMissing = ({ host, vhost, kind, name }) => !host && name && kind !== "address" &&
-  get(`${kind}s/${path(vhost, name)}?columns=name`).then(() => false, (error) => error.status === 404);
-
-/** Refuses a shovel that loops or has no source, and asks about one that may surprise. */
-async function mayRun(name, value, earlier = {}) {
-  const [from, to] = [placeOf(value, "src"), placeOf(value, "dest")];
-  const isNew = (place, side) => JSON.stringify(place) !== JSON.stringify(placeOf(earlier, side));
-  if (!isNew(from, "src") && !isNew(to, "dest")) return true;
-  const isSameVhost = from.host === to.host && from.vhost === to.vhost;
-  const isSameEnd = isSameVhost && from.kind === to.kind && from.name === to.name;
-  const keepsKey = [undefined, value["src-exchange-key"]].includes(value["dest-exchange-key"]);
-  if (isSameEnd && (from.kind !== "exchange" || keepsKey)) {
-    throw new Error(`Nothing was saved. The shovel would move the messages of the ${from.kind} ${from.name} in an endless loop.`);
-  }
-  const [lacksSource, lacksDestination] = await Promise.all([isMissing(from), isMissing(to)]);
-  const missing = (lacksSource && from) || (lacksDestination && to.kind === "exchange" && to);
-  if (missing) throw new Error(`Nothing was saved. The ${missing.kind} ${missing.name} does not exist in ${missing.vhost}.`);
-  const isBoundBack = isSameVhost && !from.host && from.kind === "queue" && to.kind === "exchange" && to.name &&
-    await get(`bindings/${path(to.vhost)}/e/${path(to.name)}/q/${path(from.name)}`).then((bindings) => bindings.length > 0, () => false);
-  const harms = [
-    lacksDestination && `The queue ${to.name} does not exist in ${to.vhost}. The shovel creates it, and moves the messages there.`,
-    (isSameEnd || isBoundBack) && `The exchange ${to.name} can route the messages back to the source, in an endless loop.`,
-  ];
-  return !harms.some(Boolean) || sure(question(`Start the shovel ${name}?`, harms), "Start it");
+/** Sets a shovel through `write(where, body, headers)`, unless the broker's plan names a mistake or the user cancels. */
+function save(shovel, value, write) {
+  return runPlanned({
+    text: `Start the shovel ${shovel.name}?`, verb: "Start it", asksOnlyIfHarmful: true,
+    where: parameterPath(shovel), request: (where, headers) => write(where, { value }, headers),
+    details: ({ summary }) => {
+      const mistakes = summary.filter(({ level }) => level === "mistake").map(({ text }) => text);
+      if (mistakes.length > 0) throw new Error(`Nothing was saved. ${mistakes.join(" ")}`);
+    },
+  });
 }
 
 const parameterPath = ({ vhost, name }) => `parameters/shovel/${path(vhost, name)}`;
@@ -107,9 +85,9 @@ const parameterPath = ({ vhost, name }) => `parameters/shovel/${path(vhost, name
 async function add({ vhost, name, ...values }) {
   const value = parameters(vhost, values);
   // The page cannot look a remote source up, and the shovel would create a misspelled one.
-  if (placeOf(value, "src").host && "src-queue" in value) value["src-predeclared"] ??= true;
-  if (!await mayRun(name, value)) return "Cancelled. Nothing was changed.";
-  await create(parameterPath({ vhost, name }), { value }, `The shovel ${name} in ${vhost}`);
+  const isRemote = /^\w+:\/\/[^/]/.test(addresses(value["src-uri"])) && value["src-protocol"] !== "local";
+  if (isRemote && "src-queue" in value) value["src-predeclared"] ??= true;
+  if (!await save({ vhost, name }, value, (where, body, headers) => create(where, body, `The shovel ${name} in ${vhost}`, headers))) return CANCELLED;
   again();
   return `Shovel ${name} was added. The list shows whether it runs.`;
 }
@@ -119,15 +97,15 @@ function editor(shovel, shared, close) {
     ...shared, verb: "Save shovel", fields: fields(false), where: () => parameterPath(shovel), toValues,
     submit: async (values, { stored, put }) => {
       const value = parameters(shovel.vhost, values, stored);
-      if (!await mayRun(shovel.name, value, stored?.value)) return "Cancelled. Nothing was changed.";
-      await put(parameterPath(shovel), { value });
+      if (!await save(shovel, value, put)) return CANCELLED;
       close();
       return `Shovel ${shovel.name} is saved.`;
     },
   });
 }
 
-function stateOf({ state, reason, value, type }) {
+function stateOf({ state, reason, value, type, messages_moved: moved, timestamp }) {
+  if (state === "finished") return `finished at ${timestamp} UTC, and has moved ${counted(moved, "message")}`;
   if (!state && !monitors()) return h("span.quiet", {}, "needs the tag monitoring");
   if (!state) return h("span.warn", {}, isCutOff() ? "unknown: no majority" : "not running");
   const retries = state === "terminated" && type === "dynamic" && Number(value["reconnect-delay"] ?? 1) !== 0;
@@ -143,9 +121,10 @@ function endOf(shovel, side) {
 
 /** Each shovel's parameters with its status. Only a policymaker can list the first, and a monitoring user the second. */
 async function listShovels() {
-  const [defined, reports] = await Promise.all([makesPolicies() ? get(inVhost("parameters/shovel")) : [], monitors() ? get(inVhost("shovels")) : []]);
+  const [defined, reports] = await Promise.all([makesPolicies() ? get(inVhost("parameters/shovel")) : [], monitors() ? get(`${inVhost("shovels")}?finished=true`) : []]);
   const all = new Map(defined.map((shovel) => [rowKey(shovel), shovel]));
-  for (const report of reports) {
+  for (const report of reports.filter(({ state }) => state === "finished")) all.set(`finished ${report.node} ${rowKey(report)}`, { ...report, value: {} });
+  for (const report of reports.filter(({ state }) => state !== "finished")) {
     // The status of a failing shovel has no addresses.
     const needsEnds = !makesPolicies() && report.type === "dynamic" && !report.src_uri;
     const known = needsEnds ? await get(`shovels/vhost/${path(report.vhost, report.name)}`).catch(() => null) : all.get(rowKey(report));
@@ -163,11 +142,7 @@ export function shovels() {
     await attempt(() => del(`${one(s)}/restart`), `The shovel ${s.name} is restarting.`);
     again();
   };
-  const remove = (s) => confirmAndRun({
-    ask: () => question(`Delete the shovel ${s.name} in ${s.vhost}?`, ["Messages that it has not moved stay in the source."]),
-    verb: "Delete it",
-    run: () => del(one(s)).then(() => `Deleted the shovel ${s.name}.`),
-  });
+  const remove = (s) => confirmPlan({ text: `Delete the shovel ${s.name} in ${s.vhost}?`, verb: "Delete it", where: () => one(s), done: `Deleted the shovel ${s.name}.` });
   async function refresh() {
     table.draw("Shovels take messages from one queue or exchange to another, here or on another broker.", [
       { name: "Virtual host", cell: (s) => s.vhost },
@@ -178,7 +153,7 @@ export function shovels() {
       { name: "Moved", number: true, cell: (s) => count(s.messages_moved) },
       { name: "Dropped", number: true, cell: (s) => count(s.messages_dropped) },
       { name: "Node", cell: (s) => s.node },
-      { name: "", cell: (s) => makesPolicies() && s.type !== "static" && [
+      { name: "", cell: (s) => makesPolicies() && s.type !== "static" && s.state !== "finished" && [
         table.button(s), " ",
         h("button", { type: "button", "data-key": "restart", onclick: () => restart(s) }, "Restart"), " ",
         h("button.danger", { type: "button", "data-key": "delete", onclick: () => remove(s) }, "Delete")] },

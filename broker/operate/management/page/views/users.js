@@ -1,8 +1,8 @@
 // The list of users, and one user with its permissions.
 
-import { confirmAndRun, question } from "../action.js";
-import { changePassword, create, del, get, path, view } from "../api.js";
-import { fill, h, sure, warning } from "../dom.js";
+import { CANCELLED, confirmPlan, runPlanned } from "../action.js";
+import { changePassword, create, get, path, view } from "../api.js";
+import { fill, h, warning } from "../dom.js";
 import { editForm } from "../edit.js";
 import { form, setText } from "../form.js";
 import { count } from "../format.js";
@@ -27,18 +27,6 @@ const badges = (tags) => tags.map((tag) => KNOWN_TAGS.includes(tag) ? h("span.ba
 function withTagWarning(notice, tags) {
   const unknown = tags.filter((tag) => !KNOWN_TAGS.includes(tag)).map((tag) => `The tag “${tag}” allows nothing.`);
   return unknown.length ? warning(`${notice} ${unknown.join(" ")} The roles are ${KNOWN_TAGS.slice(0, 5).join(", ")}.`) : notice;
-}
-
-/**
- * The harm of ending the role of the administrator who is logged in.
- * @param {string} name
- */
-async function lockOut(name) {
-  /** @type {User[]} */
-  const all = await get("users?columns=name,tags");
-  const isLast = !all.some((other) => other.name !== name && other.tags.includes("administrator"));
-  return h("b.bad", {}, "You lose your own access as an administrator. ",
-    isLast ? "No other stored user is one, so you may need leveret ctl on a node's host to undo this." : "Another administrator can undo this.");
 }
 
 export function users() {
@@ -93,10 +81,13 @@ function loginForm(name, find) {
       const tags = hasNewTags ? tagsOf(text) : stored.tags;
       if (!password && !hasNewTags) return "Nothing was changed.";
       const resigns = isOwnUser(name) && stored.tags.includes("administrator") && !tags.includes("administrator");
-      if (resigns && !await sure(question(`Remove the tag administrator from ${name}?`, [await lockOut(name)]), "Remove it")) return "Cancelled. Nothing was changed.";
       // A node of the previous release ignores `keep_password`, and needs the hash.
       const secret = password ? { password } : { keep_password: true, password_hash: stored.password_hash, hashing_algorithm: stored.hashing_algorithm };
-      await put(where, { ...secret, tags });
+      const isDone = await runPlanned({
+        text: resigns ? `Remove the tag administrator from ${name}?` : `Change the user ${name}?`, verb: resigns ? "Remove it" : "Change it",
+        where, request: (to, headers) => put(to, { ...secret, tags }, headers), asksOnlyIfHarmful: true,
+      });
+      if (!isDone) return CANCELLED;
       if (password && isOwnUser(name)) changePassword(name, password);
       if (resigns) reenter();
       const changed = [password && "the password", hasNewTags && "the tags"].filter(Boolean).join(" and ");
@@ -125,7 +116,7 @@ export function user(name) {
     toValues: (grant) => grant,
     submit: async ({ vhost, ...patterns }, { put }) => {
       await put(`permissions/${path(vhost, name)}`, patterns);
-      return `The permissions of ${name} in ${vhost} are set.`;
+      return `The permissions of ${name} in ${vhost} are set: configure “${patterns.configure}”, write “${patterns.write}”, read “${patterns.read}”.`;
     },
   });
   const allowTopics = editForm({
@@ -139,22 +130,16 @@ export function user(name) {
       return `The topic permissions of ${name} for ${patterns.exchange} in ${vhost} are set.`;
     },
   });
-  const remove = () => confirmAndRun({
-    ask: async () => question(`Delete the user ${name}?`, [isOwnUser(name) && await lockOut(name), "Its connections are closed, and its permissions are deleted."]),
-    verb: "Delete it", next: "#/users",
-    run: () => del(where).then(() => `Deleted the user ${name}.`),
+  const remove = () => confirmPlan({ text: `Delete the user ${name}?`, verb: "Delete it", where: () => where, done: `Deleted the user ${name}.`, next: "#/users" });
+  /** @param {Grant} grant */
+  const revoke = ({ vhost }) => confirmPlan({
+    text: `Clear the permissions of ${name} in ${vhost}?`, verb: "Clear permissions",
+    where: () => `permissions/${path(vhost, name)}`, done: `Cleared the permissions of ${name} in ${vhost}.`,
   });
   /** @param {Grant} grant */
-  const revoke = ({ vhost }) => confirmAndRun({
-    ask: () => question(`Clear the permissions of ${name} in ${vhost}?`, ["Its clients can no longer use that virtual host."]),
-    verb: "Clear permissions",
-    run: () => del(`permissions/${path(vhost, name)}`).then(() => `Cleared the permissions of ${name} in ${vhost}.`),
-  });
-  /** @param {Grant} grant */
-  const clearTopic = ({ vhost, exchange }) => confirmAndRun({
-    ask: () => question(`Clear the topic permissions of ${name} for ${exchange} in ${vhost}?`, ["The user may then use every routing key of that exchange."]),
-    verb: "Clear topic permissions",
-    run: () => del(`topic-permissions/${path(vhost, name, exchange)}`).then(() => `Cleared the topic permissions of ${name} for ${exchange} in ${vhost}.`),
+  const clearTopic = ({ vhost, exchange }) => confirmPlan({
+    text: `Clear the topic permissions of ${name} for ${exchange} in ${vhost}?`, verb: "Clear topic permissions",
+    where: () => `topic-permissions/${path(vhost, name, exchange)}`, done: `Cleared the topic permissions of ${name} for ${exchange} in ${vhost}.`,
   });
   /** @type {(editor: typeof allow, verb: string, clear: (grant: Grant) => void) => import("../list.js").Column<Grant>} */
   const buttons = (editor, verb, clear) => ({ name: "", class: "name", cell: (grant) => {
