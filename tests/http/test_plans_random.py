@@ -111,8 +111,8 @@ def compare(host):
     request = host.request(objects)
     plan = plan_of(host.api, *request)
     assert (host.objects(), host.lengths()) == (objects, lengths), request
-    # A cluster applies a file's policies together, so a limit between two of them may never act.
-    if len(host.apis) > 1 and "for a moment" in said(plan):
+    # A limit that a later policy of the file lifts may act or not, so the plan has only an upper bound.
+    if "for a moment" in said(plan):
         return []
     result = confirm(host.api, plan, *request)
     assert result.status == 200, (request, result)

@@ -158,7 +158,7 @@ pub(super) fn predict(
     if !in_passing.is_empty() {
         let text = format!(
             "Policies take effect in the order of the file, so a lower limit applies for a moment to \
-             {}. Reorder them to keep more messages.",
+             {}. It may drop fewer messages than planned; reorder them to avoid it.",
             some_of(in_passing.into_iter())
         );
         plan.say(Level::Harm, text);
