@@ -512,7 +512,7 @@ mod tests {
             ops.filter(|op| body(route.path, op.method).is_some())
         });
         // One for each operation that an arm of `body` matches.
-        assert_eq!(all.count(), 36);
+        assert_eq!(all.count(), 38);
     }
 
     #[test]
