@@ -2,12 +2,14 @@
 
 import { h, attempt } from "./dom.js";
 import { options } from "./address.js";
+import { visible } from "./format.js";
 import { numberOf, parseTable } from "./json.js";
 
 let made = 0;
 
 /**
- * fields: {name, label, type?: text|number|password|select|checkbox|textarea|json, options?, value?, required?, hint?, wide?, hasOnlyTexts?}
+ * fields: {name, label, type?: text|number|password|select|checkbox|textarea|json, options?, value?, required?, hint?, wide?, hasOnlyTexts?, refuses?}
+ * `refuses` is `[pattern, reason]`. The text field `name` names a new object, and takes no characters that a page does not show.
  * A `json` field is read as JSON, or as lines of `key = value`; `known` are buttons below it that add a key: `[[title, {key: value}], …]`.
  * `others` are further buttons, `[[verb, submit], …]`; `extra` follows the buttons, and `footer` their line.
  */
@@ -20,7 +22,7 @@ export function form({ title, fields, verb, submit, open = false, danger = false
     let input;
     if (field.type === "select") {
       input = h("select", common, field.options.map((option) => {
-        const [value, label] = Array.isArray(option) ? option : [option, option];
+        const [value, label] = Array.isArray(option) ? option : [option, visible(String(option))];
         return h("option", { value, selected: value === field.value }, label);
       }));
     } else if (field.type === "textarea" || field.type === "json") {
@@ -44,7 +46,7 @@ export function form({ title, fields, verb, submit, open = false, danger = false
     button.disabled = true;
     await attempt(async () => {
       const values = {};
-      for (const [name, { input, field }] of inputs) values[name] = readField(field, textOf(input));
+      for (const [name, { input, field }] of inputs) values[name] = readField(field, checked(field, textOf(input)));
       const said = await run(values, event.target);
       return said;
     }, (said) => said ?? "Done.");
@@ -55,6 +57,18 @@ export function form({ title, fields, verb, submit, open = false, danger = false
   const inner = h("form.grid", { onsubmit: submitted, "data-key": title ?? verb }, rows, h(".wide.buttons", {}, buttons, extra), footer);
   return title ? h("details.card", { open }, h("summary", {}, title), inner) : inner;
 }
+
+/** Returns a field's text, unless it is a typing mistake. */
+function checked(field, text) {
+  if (field.name === "name" && !field.type && visible(text) !== text) {
+    throw new Error(`${field.label}: ${visible(text)} has a space or another character that lists do not show. Remove it. Nothing was changed.`);
+  }
+  if (field.refuses?.[0].test(text)) throw new Error(`${field.label}: ${field.refuses[1]}. Nothing was changed.`);
+  return text;
+}
+
+/** For `refuses` of the name of a queue or an exchange. */
+export const RESERVED_NAMES = [/^amq\./, "names that begin with amq. are reserved for the broker"];
 
 /** A labelled field whose text is the address's option `q`. It calls `changed` when the typing pauses. */
 export function searchField(id, label, changed) {

@@ -1,6 +1,6 @@
 // Numbers for people.
 
-import { ExactNumber } from "./json.js";
+import { ExactNumber, literal } from "./json.js";
 
 const whole = new Intl.NumberFormat("en");
 
@@ -65,7 +65,17 @@ export function rateOf(stats, name) {
 
 /** Arguments of a queue, an exchange or a policy, in one line. */
 export function oneLine(value) {
-  return Object.entries(value || {}).map(([key, v]) => `${key}: ${typeof v === "string" ? v : JSON.stringify(v)}`).join(", ");
+  return Object.entries(value || {}).map(([key, v]) => `${key}: ${literal(v)}`).join(", ");
+}
+
+/** Characters that a page does not show: spaces at the ends or in a row, and control or format characters other than joiners. */
+const UNSEEN = /^\s|\s$|\s\s|[^\S ]|(?![\u200c\u200d])[\p{Cc}\p{Cf}]/gu;
+
+/** A name that looks like no other name: in quotes and with escapes, if it has characters that a page does not show. */
+export function visible(name) {
+  if (name.search(UNSEEN) < 0) return name;
+  const shown = (character) => character === " " ? "␣" : `\\u{${character.codePointAt(0).toString(16)}}`;
+  return `“${name.replace(UNSEEN, (unseen) => Array.from(unseen, shown).join(""))}”`;
 }
 
 const folded = (text) => text.normalize("NFKD").replace(/\p{M}/gu, "").toLowerCase();

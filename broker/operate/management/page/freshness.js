@@ -6,6 +6,7 @@ import { duration } from "./format.js";
 /**
  * @typedef {object} NodeInfo
  * @property {string} name
+ * @property {boolean} [running]
  * @property {boolean} [being_in_minority]
  * @property {{protocol: string, ip_address: string, port: number}[]} [listeners]
  * @property {{port: string, path: string}[]} [contexts]
@@ -31,7 +32,7 @@ let updatedAt = null;
 let failure = null;
 let ownName = "";
 let isInMinority = false;
-/** @type {Map<string, string>} The address of each other node's page. It stays known while the node is down. */
+/** @type {Map<string, string>} The address of the page of each other node that may run. A minority cannot tell which do. */
 let pages = new Map();
 
 /** @param {string} host */
@@ -61,7 +62,7 @@ function pageOf(node, nodes) {
 export function learnNodes(nodes) {
   isInMinority = nodes.some((node) => node.name === ownName && node.being_in_minority);
   pages = new Map(nodes.flatMap((node) => {
-    const page = node.name !== ownName && (pageOf(node, nodes) ?? pages.get(node.name));
+    const page = node.name !== ownName && (node.running !== false || isInMinority) && (pageOf(node, nodes) ?? pages.get(node.name));
     return page ? [[node.name, page]] : [];
   }));
 }

@@ -92,6 +92,30 @@ function valueOfLine(text, isText) {
   }
 }
 
+/** A further `key = value` in a value, or the start of a value in a key. `; charset=utf-8` is none. */
+const SECOND_PAIR = /(?<!;)[\s,][\w.-]+\s*=|[\s,;]x-[\w-]+\s*[=:]|, [\w.-]+: /;
+
+/**
+ * A value as `key = value` would read it. A text that could pass for something else is in quotes.
+ * @param {unknown} value
+ */
+export function literal(value) {
+  const isPlain = typeof value === "string" && value === value.trim() && !/^(-?\d[\d.e+-]*|true|false|null|["[{].*|)$/s.test(value);
+  return isPlain ? value : JSON.stringify(value);
+}
+
+/**
+ * Reads a condition `name=value` or `name: value`, whose value may be in quotes. A name alone stands for any value.
+ * @param {string} text
+ */
+export function parseCondition(text) {
+  const at = /=|: /.exec(text)?.index ?? text.indexOf(":");
+  if (at < 0) return { [text.trim()]: "*" };
+  const typed = text.slice(at + 1).trim();
+  const value = valueOfLine(typed, true);
+  return { [text.slice(0, at).trim()]: typeof value === "string" ? value : typed };
+}
+
 /**
  * Reads an object from JSON, or from lines of `key = value`.
  * @param {string} text
@@ -107,7 +131,12 @@ export function parseTable(text, hasOnlyTexts = false) {
     const key = line.slice(0, Math.max(0, at)).trim();
     if (!key) throw new Error(`"${line.trim()}" is not of the form "key = value"`);
     if (table.has(key)) throw new Error(`"${key}" occurs twice`);
-    table.set(key, valueOfLine(line.slice(at + 1).trim(), hasOnlyTexts || NAMING_KEY.test(key)));
+    const typed = line.slice(at + 1).trim();
+    const value = valueOfLine(typed, hasOnlyTexts || NAMING_KEY.test(key));
+    if (SECOND_PAIR.test(`${key}=`) && /[=:]/.test(key) || value === typed && SECOND_PAIR.test(typed)) {
+      throw new Error(`"${line.trim()}" looks like two settings. Give each its own line, or put the value in quotes`);
+    }
+    table.set(key, value);
   }
   return Object.fromEntries(table);
 }

@@ -6,6 +6,7 @@ import * as api from "./api.js";
 import * as drafts from "./drafts.js";
 import * as freshness from "./freshness.js";
 import * as sso from "./sso.js";
+import { visible } from "./format.js";
 import { choosePage, drawMenu } from "./menu.js";
 import { sleep } from "./progress.js";
 
@@ -146,6 +147,7 @@ function login(message) {
   const password = h("input", { id: "password", type: "password", autocomplete: "current-password", required: true });
   const enter = async (event) => {
     event.preventDefault();
+    if (name.value.includes(":")) return tell(problem, "A user with a colon in its name cannot log in over HTTP.");
     api.logIn(name.value, password.value);
     if (!await begin(problem)) return;
     if (lastUser !== undefined && !isOwnUser(lastUser)) forgetView();
@@ -220,7 +222,7 @@ export async function seeVhosts() {
     // The view will say what is wrong.
   }
   const choice = document.getElementById("vhost");
-  fill(choice, [...new Set(["", ...session.vhosts, session.vhost])].map((name) => h("option", { value: name }, name || "all")));
+  fill(choice, [...new Set(["", ...session.vhosts, session.vhost])].map((name) => h("option", { value: name }, visible(name) || "all")));
   choice.value = session.vhost;
 }
 

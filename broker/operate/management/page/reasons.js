@@ -31,6 +31,7 @@ const REWRITES = [
   [/\{(?:error,\s*)?\{?([a-z]+(?:_[a-z]+)+),\s*\{?(.*?)\}+/g, (all, code, detail) => `${code.replaceAll("_", " ")}: ${detail}`],
   [/(?<=': )(invalid|no|not)(_[a-z]+)+$/, (code) => code.replaceAll("_", " ")],
   [/with --allow-drops \(allow_drops in the HTTP API\)/, 'in the field "If full"'],
+  [/Import the definitions of one virtual host with POST \S+/, "The file is that of one virtual host, so choose a virtual host at the top"],
   [/, or add \?force=true$/, ": choose “all” at the top"],
 ];
 

@@ -1,7 +1,7 @@
 // Tables. The broker pages, sorts and filters, so that ten thousand queues are as fast as ten.
 
 import { h, fill, tell } from "./dom.js";
-import { count } from "./format.js";
+import { count, visible } from "./format.js";
 import { get } from "./api.js";
 import { options } from "./address.js";
 import { refresh as again } from "./main.js";
@@ -9,9 +9,10 @@ import { refresh as again } from "./main.js";
 /**
  * A table of a list of the API.
  * columns: {name, title?, cell(item), number?, sort?: field, phone?: its place on a narrow screen}; one that is false is left out
+ * below: returns the content of a further row that follows an item's own, if it has one
  * named: its items have names to filter by; else there is nothing above the table while it has one page
  */
-export function pagedTable({ caption, where, columns: given, key, pageSize = 100, query = {}, regex = true, named = true, hint = "Filter by name", tools = [], onItems = undefined }) {
+export function pagedTable({ caption, where, columns: given, key, pageSize = 100, query = {}, regex = true, named = true, hint = "Filter by name", tools = [], onItems = undefined, below = undefined }) {
   let columns;
   const address = options(named ? undefined : key);
   const state = {
@@ -101,7 +102,8 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
     previous.disabled = answer.page <= 1;
     next.disabled = answer.page >= pages;
     onItems?.(answer.items);
-    const rows = answer.items.map((item) => h("tr", {}, columns.map((column) => cell(column, item))));
+    const further = (content) => content && h("tr.further", {}, h("td", { colspan: columns.length }, content));
+    const rows = answer.items.map((item) => [h("tr", {}, columns.map((column) => cell(column, item))), further(below?.(item))]);
     fill(body, rows.length ? rows : h("tr", {}, h("td.quiet", { colspan: columns.length }, "None.")));
     fit();
     return answer;
@@ -113,7 +115,14 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
 function cell(column, item) {
   const { name } = column;
   const attributes = { "data-label": typeof name === "string" && name, "data-phone": column.phone };
-  return h(column.number ? "td.number" : column.class ? `td.${column.class}` : "td", attributes, column.cell(item));
+  const content = column.cell(item);
+  const element = h(column.number ? "td.number" : column.class ? `td.${column.class}` : "td", attributes, content);
+  // Objects and virtual hosts are named by links, or by the texts of these columns.
+  const isName = typeof content === "string" && /^(Name|Vhost|Virtual host|User)$/.test(name);
+  for (const named of isName ? [element] : element.querySelectorAll("a")) {
+    if (named.childElementCount === 0) tell(named, visible(named.textContent));
+  }
+  return element;
 }
 
 /**

@@ -4,7 +4,7 @@ import { create, get, del, path, view } from "../api.js";
 import { plainTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
-import { count, countedOrUnknown, countOrUnknown, duration, limitValue, rate, rateOf, staleness } from "../format.js";
+import { count, countedOrUnknown, countOrUnknown, duration, limitValue, rate, rateOf, staleness, visible } from "../format.js";
 import { administers, refresh as again, seeVhosts } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
 
@@ -49,7 +49,7 @@ export function vhosts() {
     const all = await get("vhosts");
     fill(list, plainTable("Virtual hosts", [
       { name: "Name", class: "wrap", cell: (v) => h("a", { href: view("vhosts", v.name), "data-key": v.name }, v.name) },
-      { name: "Description", cell: (v) => v.description },
+      { name: "Description", class: "wrap", cell: (v) => v.description },
       { name: "Ready", number: true, cell: (v) => held(v, v.messages_ready) },
       { name: "Unacked", number: true, cell: (v) => held(v, v.messages_unacknowledged) },
       { name: "Published", number: true, cell: (v) => rate(rateOf(v.message_stats, "publish")) },
@@ -93,5 +93,5 @@ export function vhost(name) {
       { name: "Value", number: true, cell: ([limit]) => limitValue(limits[0], limit) },
     ], limits.flatMap((l) => Object.entries(l.value))));
   }
-  return { title: `Virtual host ${name}`, element, refresh };
+  return { title: `Virtual host ${visible(name)}`, element, refresh };
 }

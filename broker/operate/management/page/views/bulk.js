@@ -30,8 +30,8 @@ export const deletionLoss = (queues) =>
 const ACTIONS = [
   { verb: "Pause", past: "Paused", run: (where) => put(`${where}/pause`), skips: (queue) => queue.exclusive },
   { verb: "Resume", past: "Resumed", run: (where) => del(`${where}/pause`), skips: (queue) => queue.exclusive },
-  { verb: "Purge", past: "Purged", run: (where) => del(`${where}/contents`), loss: purgeLoss, skips: (queue) => queue.type === "stream" },
-  { verb: "Delete", past: "Deleted", run: (where) => del(where), loss: deletionLoss },
+  { verb: "Purge", past: "Purged", run: (where) => del(`${where}/contents`), loss: purgeLoss, skips: (queue) => queue.type === "stream" || queue.exclusive },
+  { verb: "Delete", past: "Deleted", run: (where) => del(where), loss: deletionLoss, skips: (queue) => queue.exclusive },
 ];
 
 export function bulkActions() {

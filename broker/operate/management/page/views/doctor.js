@@ -19,6 +19,7 @@ import { inVhost } from "../main.js";
  * @property {string} [queue]
  * @property {string} [connection]
  * @property {Finding[]} [effects] The findings that this one causes.
+ * @property {Finding[]} [similar] Further findings of its kind.
  */
 /** @typedef {{findings: Finding[], notes: string[]}} Diagnosis */
 
@@ -46,10 +47,11 @@ function links({ node, vhost, queue, connection }, key) {
 function item(finding, open) {
   // A summary's figures change, and the user's fold must outlast that.
   const key = JSON.stringify([finding.kind, finding.node, finding.vhost, finding.queue, finding.connection, finding.summary.replace(/('[^']*')|\d+/g, "$1")]);
-  const effects = finding.effects ?? [];
+  const { effects = [], similar = [] } = finding;
   return h("details", { open, "data-key": key },
     h("summary", {}, h(`b.${COLOURS[finding.severity]}`, {}, finding.severity), " ", finding.summary,
-      effects.length > 0 && h("span.quiet", {}, ` (${counted(effects.length, "effect")})`)),
+      effects.length > 0 && h("span.quiet", {}, ` (${counted(effects.length, "effect")})`),
+      similar.length > 0 && h("span.quiet", {}, " (and more of this kind)")),
     h("div", {},
       finding.evidence.map((line) => h("p", {}, line)),
       h("p", { "data-key": "advice" }, finding.advice),
@@ -57,7 +59,9 @@ function item(finding, open) {
       finding.last_resort && [h("p.warn", {}, finding.last_resort.warning), h("pre", {}, finding.last_resort.command)],
       h("p.links", { "data-key": "links" }, links(finding, key)),
       effects.length > 0 && h(".effects", { role: "group", "aria-label": "Effects" },
-        h("p.quiet", {}, "Effects of this cause:"), effects.map((effect) => item(effect, false)))));
+        h("p.quiet", {}, "Effects of this cause:"), effects.map((effect) => item(effect, false))),
+      similar.length > 0 && h(".effects", { role: "group", "aria-label": "Likewise" },
+        h("p.quiet", {}, "Likewise:"), similar.map((other) => item(other, false)))));
 }
 
 export function doctorPanel() {

@@ -4,7 +4,7 @@ import { h, fill } from "../dom.js";
 import { get } from "../api.js";
 import { plainTable } from "../table.js";
 import { searchField } from "../form.js";
-import { when } from "../format.js";
+import { visible, when } from "../format.js";
 import { refresh as again, session } from "../main.js";
 
 /** @typedef {Record<string, string>} Entry */
@@ -37,12 +37,16 @@ export function events() {
   async function refresh() {
     const mine = ++asked;
     const query = new URLSearchParams({ limit: String(SHOWN_MAX), search: search.input.value });
-    if (session.vhost) query.set("vhost", session.vhost);
-    /** @type {Entry[]} */
-    const entries = await get(`events?${query}`);
+    const { vhost } = session;
+    // Users and nodes belong to no virtual host.
+    const filters = vhost ? [`&vhost=${encodeURIComponent(vhost)}`, "&vhost="] : [""];
+    /** @type {Entry[][]} */
+    const lists = await Promise.all(filters.map((filter) => get(`events?${query}${filter}`)));
     if (mine !== asked) return;
+    const entries = lists.flat().sort((first, second) => Date.parse(first.time) - Date.parse(second.time)).slice(-SHOWN_MAX);
     const caption = entries.length < SHOWN_MAX ? "Administrative events, newest first" : `The newest ${SHOWN_MAX} administrative events. Search to find older ones`;
-    fill(list, plainTable(caption, COLUMNS, entries.reverse()));
+    const scope = Boolean(vhost) && `The events of other virtual hosts than ${visible(vhost)} are left out. Choose “all” at the top to see them.`;
+    fill(list, scope && h("p.quiet", {}, scope), plainTable(caption, COLUMNS, entries.reverse()));
   }
   const bar = h(".bar", {}, search.element);
   return { element: h("section", {}, bar, list), refresh };

@@ -2,7 +2,7 @@ import { h, facts, fill, warning } from "../dom.js";
 import { confirmAndRun, question, someOf } from "../action.js";
 import { create, get, post, del, path, view } from "../api.js";
 import { pagedTable } from "../table.js";
-import { form } from "../form.js";
+import { RESERVED_NAMES, form } from "../form.js";
 import { chart, points } from "../chart.js";
 import { counted, countedOrUnknown, countOrUnknown, oneLine, rate, rateOf } from "../format.js";
 import { isSame } from "../json.js";
@@ -49,7 +49,7 @@ export function exchanges() {
     title: "Add an exchange", verb: "Add exchange",
     fields: [
       vhostField(),
-      { name: "name", label: "Name", required: true },
+      { name: "name", label: "Name", required: true, refuses: RESERVED_NAMES },
       { name: "type", label: "Type", type: "select", options: TYPES },
       { name: "durable", label: "Durable", type: "checkbox", value: true },
       { name: "auto_delete", label: "Auto-delete", type: "checkbox" },
@@ -62,7 +62,7 @@ export function exchanges() {
       return `Exchange ${name} was added.`;
     },
   });
-  return { element: h("div", {}, table.element, add), refresh: table.refresh };
+  return { element: h("div", {}, add, table.element), refresh: table.refresh };
 }
 
 /** What stays the same of a link or a button of a binding when it is drawn again. */

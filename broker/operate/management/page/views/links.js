@@ -28,6 +28,7 @@ export const masked = (uris) => listOf(uris).map((uri) => uri.replace(PASSWORDS,
 export function unmasked(text, stored) {
   if (stored !== undefined && text === masked(stored)) return stored;
   const uris = text.trim().split(/\s+/);
+  if (uris.some((uri) => !/^[a-z][\w+.-]*:\/\//i.test(uri))) throw new Error("A URI begins with its scheme, such as amqp://. Nothing was saved.");
   const earlier = listOf(stored);
   const whole = uris.map((uri, at) => {
     const own = earlier.find((candidate) => masked(candidate) === uri) ?? (earlier.length === uris.length ? earlier[at] : "");

@@ -1,11 +1,11 @@
-import { h, facts, fill, attempt, tell } from "../dom.js";
+import { h, facts, fill, attempt, sure, tell } from "../dom.js";
 import { confirmAndRun, question } from "../action.js";
 import { create, get, put, del, path, view } from "../api.js";
 import { chart, points } from "../chart.js";
 import { pagedTable, plainTable } from "../table.js";
 import { deliverySettings } from "../features.js";
-import { form } from "../form.js";
-import { bytes, count, counted, countOrUnknown, duration, oneLine, rate, rateOf, when } from "../format.js";
+import { RESERVED_NAMES, form } from "../form.js";
+import { bytes, count, counted, countOrUnknown, duration, oneLine, rate, rateOf, visible, when } from "../format.js";
 import { inVhost, refresh as again, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { localTable } from "../list.js";
@@ -27,8 +27,26 @@ const link = (q) => h("a", { href: view("queues", q.vhost, q.name), "data-key": 
 function state(q) {
   const members = q.members || [], online = q.online || members;
   if (q.state !== "running") return h("span.warn", {}, q.state);
+  if (q.messages_dlx) return h("span.bad", {}, `${count(q.messages_dlx)} stuck${q.paused ? ", paused" : ""}`);
   if (q.paused) return h("span.warn", {}, "paused");
   return online.length < members.length ? h("span.warn", {}, `${online.length} of ${members.length} replicas`) : q.state;
+}
+
+/** Says why a queue's dead letters or due messages do not move on, if it has any. */
+function stuckCause(q) {
+  const href = `${view("queues", q.vhost, q.name)}?tab=messages&find.stuck=any`;
+  return q.messages_dlx > 0 && [
+    h("span.bad", {}, `${counted(q.messages_dlx, "message")} ${q.messages_dlx === 1 ? "is" : "are"} stuck: ${q.messages_dlx_cause}.`), " ",
+    h("a", { href, "data-key": `stuck ${q.vhost}/${q.name}` }, "Show them")];
+}
+
+/** Asks before a queue gets a dead-letter route that leads nowhere, because its arguments cannot change later. */
+async function acceptsRoute(vhost, name, { "x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": key }) {
+  const [kind, target] = exchange === "" ? ["queue", key] : ["exchange", exchange];
+  if (typeof target !== "string" || !target || (kind === "queue" && target === name)) return true;
+  const exists = await get(`${kind}s/${path(vhost, target)}?columns=name&disable_stats=true`).then(() => true, (error) => error.status !== 404);
+  return exists || sure([h("p", {}, h("b", {}, `Add the queue ${name}?`)),
+    h("p", {}, `Its dead letters go to the ${kind} ${visible(target)}, which does not exist in ${visible(vhost)}. Until it does, they are stuck or dropped.`)], "Add it");
 }
 
 const oldest = (q) => typeof q.oldest_message_age_ms === "number" ? duration(q.oldest_message_age_ms) : "";
@@ -51,7 +69,7 @@ export function queues() {
     { name: "Acked", sort: "message_stats.ack_details.rate", number: true, cell: (q) => rate(rateOf(q.message_stats, "ack")) },
   ];
   const table = pagedTable({
-    caption: "Queues", key: "queues", where: () => inVhost("queues"), tools: [columnMenu(optional), bulk.tools], onItems: bulk.show,
+    caption: "Queues", key: "queues", where: () => inVhost("queues"), tools: [columnMenu(optional), bulk.tools], onItems: bulk.show, below: stuckCause,
     columns: [
       bulk.column,
       !session.vhost && session.vhosts.length > 1 && { name: "Vhost", phone: "vhost", sort: "vhost", cell: (q) => q.vhost },
@@ -63,7 +81,7 @@ export function queues() {
     title: "Add a queue", verb: "Add queue",
     fields: [
       vhostField(),
-      { name: "name", label: "Name", required: true },
+      { name: "name", label: "Name", required: true, refuses: RESERVED_NAMES },
       { name: "type", label: "Type", type: "select", options: [["", "the virtual host's default"], "classic", "quorum", "stream"] },
       { name: "durable", label: "Durable", type: "checkbox", value: true },
       { name: "auto_delete", label: "Auto-delete", type: "checkbox" },
@@ -72,13 +90,14 @@ export function queues() {
     submit: async ({ vhost, name, type, ...rest }) => {
       const where = `queues/${path(vhost, name)}`;
       if (type && (rest.arguments["x-queue-type"] ??= type) !== type) throw new Error("The argument x-queue-type differs from the field Type. Nothing was added.");
+      if (!await acceptsRoute(vhost, name, rest.arguments)) return "Cancelled. Nothing was changed.";
       await create(where, rest, `The queue ${name} in ${vhost}`);
       again();
       const made = await get(`${where}?columns=type&disable_stats=true`).catch(() => null);
       return `Queue ${name} was added${made ? `, with the type ${made.type}` : ""}.`;
     },
   });
-  return { element: h(".dense.queues", {}, bulk.failures, table.element, add), refresh: table.refresh };
+  return { element: h(".dense.queues", {}, add, bulk.failures, table.element), refresh: table.refresh };
 }
 
 /** What a mirror has of a queue on its disk. Entries are of the log that the queue shares with others of its group. */
@@ -118,6 +137,7 @@ export function queue(vhost, name) {
     { name: "Active", cell: (c) => c.active ? "yes" : "no" },
   ]);
   const headline = h("span.grow");
+  const stuck = h("section.stuck");
   let latest = {};
   const pause = h("button", { type: "button", disabled: true, onclick: async () => {
     await attempt(() => (latest.paused ? del : put)(`${where}/pause`), latest.paused ? "Deliveries resumed." : "Deliveries paused.");
@@ -161,17 +181,19 @@ export function queue(vhost, name) {
     Bindings: { element: h(".dense", {}, bind, bound.element), refresh: bound.refresh },
     "Publish and get": { element: h("div", {}, publishForm(vhost, "", name), getting.element) },
   }, again);
+  const deleting = h("button.danger", { type: "button", onclick: remove }, "Delete queue");
   const element = h("div", {},
-    h(".bar", {}, headline, pause, purging,
-      h("button.danger", { type: "button", onclick: remove }, "Delete queue")),
-    panels.element);
+    h(".bar", {}, headline, pause, purging, deleting),
+    stuck, panels.element);
   async function refresh() {
     const window = samplesOf("lengths", "msg_rates");
     const [q] = await Promise.all([get(`${where}?${window}&client_names=true`), panels.refresh()]);
     latest = q;
     pause.disabled = false;
-    pause.hidden = q.exclusive;
-    purging.hidden = q.type === "stream";
+    // Only its own connection may change an exclusive queue.
+    pause.hidden = deleting.hidden = q.exclusive;
+    purging.hidden = q.type === "stream" || q.exclusive;
+    fill(stuck, stuckCause(q));
     if (q.type === "stream") getting.offerOnlyPeek();
     messages.setQueue(q);
     tell(pause, q.paused ? "Resume deliveries" : "Pause deliveries");
@@ -183,14 +205,14 @@ export function queue(vhost, name) {
     fill(mirrors, several && mirrorTable(q, status));
     const known = (text) => q.state === "down" ? h("span.warn", {}, "unknown while the queue has no leader") : text;
     const lines = [
-      ["Virtual host", q.vhost], ["Type", q.type], ["Features", features(q)], ["Arguments", oneLine(q.arguments) || "none"],
+      ["Virtual host", visible(q.vhost)], ["Type", q.type], ["Features", features(q)], ["Arguments", oneLine(q.arguments) || "none"],
       ["Policy", q.policy ? h("a", { href: view("policies", q.vhost, q.policy) }, q.policy) : "none"], ["Operator policy", q.operator_policy || "none"],
       ["Effective policy", oneLine(q.effective_policy_definition) || "none"],
       ["Leader", q.leader || q.node || "unknown"],
       ["Replicas", several ? `${online.length} of ${members.length} online` : "1"],
       ["Requested replicas", (String(q.requested_replicas ?? "") || "the default") + (q.replica_move ? ` (${q.replica_move})` : "")],
       ["On disk", several ? "see the replicas below" : `${count(q.messages_persistent)} of ${count(q.messages)} messages`],
-      ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged${q.messages_delayed ? `, ${count(q.messages_delayed)} delayed` : ""}${q.messages_dlx ? `; ${count(q.messages_dlx)} stuck: ${q.messages_dlx_cause}` : ""}`)],
+      ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged${q.messages_delayed ? `, ${count(q.messages_delayed)} delayed` : ""}${q.messages_dlx ? `; ${count(q.messages_dlx)} stuck` : ""}`)],
       ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],
       ["Stored size", known(bytes(q.stored_bytes))],
       ["Consumers", known(count(q.consumers))], ["Idle since", known(q.idle_since ? when(Date.parse(q.idle_since) || q.idle_since) : "in use")],
@@ -205,5 +227,5 @@ export function queue(vhost, name) {
     consumers.update(q.consumer_details || []);
     if (q.type === "stream") await clients.refresh();
   }
-  return { title: `Queue ${name}`, element, refresh };
+  return { title: `Queue ${visible(name)}`, element, refresh };
 }

@@ -5,6 +5,7 @@ import { options } from "../address.js";
 import { post } from "../api.js";
 import { viewState } from "../drafts.js";
 import { bytes, count, counted, duration, when } from "../format.js";
+import { parseCondition } from "../json.js";
 import { PAGE_SIZE, localTable, selection } from "../list.js";
 import { progress } from "../progress.js";
 import { plainTable } from "../table.js";
@@ -24,18 +25,12 @@ function age(text) {
   return Math.round(Number(number) * UNITS_MS[unit]);
 }
 
-/** @param {string} text */
-function pair(text) {
-  const [name, ...value] = text.split("=");
-  return { [name.trim()]: value.length ? value.join("=").trim() : "*" };
-}
-
 /** @type {[key: string, label: string, example: string, parse: (text: string) => unknown][]} */
 const FILTERS = [
   ["body", "Body contains", "", String],
   ["routing_key", "Routing key", "compute.*", String],
-  ["headers", "Header", "name=value", pair],
-  ["properties", "Property", "message_id=7", pair],
+  ["headers", "Header", "name=value", parseCondition],
+  ["properties", "Property", "message_id=7", parseCondition],
   ["older_than_ms", "Older than", "10m", age],
   ["newer_than_ms", "Newer than", "2h", age],
   ["origin", "Died in queue", "", String],

@@ -55,7 +55,7 @@ export function users() {
   const list = h("section");
   const add = form({
     title: "Add a user", verb: "Add user",
-    fields: [{ name: "name", label: "Name", required: true }, { name: "password", label: "Password", type: "password", required: true }, TAGS_FIELD],
+    fields: [{ name: "name", label: "Name", required: true, refuses: [/:/, "a user with a colon in its name cannot log in over HTTP"] }, { name: "password", label: "Password", type: "password", required: true }, TAGS_FIELD],
     submit: async (/** @type {Values} */ { name, password, tags }, /** @type {HTMLFormElement} */ shown) => {
       await create(`users/${path(name)}`, { password, tags: tagsOf(tags) }, `The user ${name}`);
       shown.reset();
