@@ -46,7 +46,7 @@ def test_each_interface_names_its_user_once(node):
     node.api.user("ann", SECRET).delete("/vhosts/v")
     node.api.get("/definitions?secrets=true")
     assert last(node.api, "user via action vhost object details result", 7) == [
-        ("guest", "http", "PUT /api/users", "", "ann", "password=[hidden] tags=monitoring", "ok"),
+        ("guest", "http", "PUT /api/users", "", "ann", "password=[hidden] tags=monitoring (created)", "ok"),
         (SYSTEM_USER, "cli", "set_permissions", "/", "ann", "^a '' ^a", "ok"),
         (SYSTEM_USER, "cli", "add_user", "", "ann", "[hidden]", "failed"),
         ("guest", "http", "add_vhost", "v", "v", "", "ok"),

@@ -15,6 +15,8 @@ const SHOWN_FIELDS: &str = "ackmode action apply-to arguments auto_delete compon
     priority queue queue-pattern queue_pattern read routing_key strategy tags truncate type user \
     users value vhost vhost-pattern vhost_pattern write binding-keys initial-cluster-size max-age \
     max-length-bytes partitions reference routing-keys stream";
+/// The fields of a user that concern its password.
+const PASSWORD_FIELDS: &str = "keep_password password password_hash hashing_algorithm";
 /// The switches that only affect the client, or that carry bulk data.
 const OMITTED_SWITCHES: &str = "after data data-dir definitions formatter longnames number origin \
     quiet seconds silent socket step timeout vhost";
@@ -148,13 +150,23 @@ impl Action {
             self.add_field(name, &value.as_str().into());
         }
         match json_object(body).filter(|_| !self.is_import()) {
-            Some(fields) => fields
-                .iter()
-                .for_each(|(name, it)| self.add_field(name, it)),
+            Some(fields) => self.add_body(&fields),
             None if body.is_empty() => {}
             None => self.add_detail(&format!("({} bytes)", body.len())),
         }
         self
+    }
+
+    fn add_body(&mut self, fields: &Map<String, Value>) {
+        // The password's fields have no effect then, and would read like a new password.
+        let keeps_password = fields.get("keep_password") == Some(&Value::Bool(true));
+        for (name, value) in fields {
+            if keeps_password && is_in(PASSWORD_FIELDS, name) {
+                self.hide(value.as_str().unwrap_or_default());
+            } else {
+                self.add_field(name, value);
+            }
+        }
     }
 
     fn is_import(&self) -> bool {

@@ -84,6 +84,9 @@ pub(crate) fn run(call: &Call, handler: impl FnOnce() -> Option<Result>) -> Opti
     }
     let mut pending = Pending::new(trail, origin, action.with_input(&call.query, &call.body));
     let reply = pending.run(handler);
+    if let Some(Ok(Reply::Put { made })) = &reply {
+        pending.note(if *made { "(created)" } else { "(existed)" });
+    }
     let (verdict, reason) = match &reply {
         Some(Ok(Reply::Status(400.., _))) => (Verdict::Failed, ""),
         Some(Ok(_)) => (Verdict::Ok, ""),
