@@ -34,7 +34,7 @@ use crate::api::Api;
 use crate::operations::Operations;
 use crate::subjects::{LocalNode, Metadata};
 use crate::text::timestamp;
-use crate::trace_request::{TraceRequest, TraceSpec};
+use crate::trace_request::{Format, TraceRequest, TraceSpec};
 
 /// The name of trace threads.
 pub const THREADS: &str = "trace";
@@ -89,7 +89,17 @@ fn open(api: &Api, name: &str) -> io::Result<File> {
     let path = path(api, &format!("{name}.log")).filter(|_| name.len() <= NAME_BYTES_MAX);
     let path = path.ok_or_else(|| io::Error::other("the trace's name is not a valid file name"))?;
     private::create_dir_all(&trace_folder(api))?;
-    private::file().append(true).create(true).open(path)
+    (private::file().read(true).append(true).create(true)).open(path)
+}
+
+/// The format of the records in a file that was just opened; `None` if it has none.
+fn format_of(mut file: &File) -> Option<Format> {
+    let mut first = [0];
+    file.read_exact(&mut first).ok()?;
+    Some(match &first {
+        b"{" => Format::Json,
+        _ => Format::Text,
+    })
 }
 
 const CONSUMER_TAG: &str = "trace";
@@ -276,6 +286,21 @@ impl Traces {
             return Err("a trace of this name runs already".to_owned());
         }
         let file = open(api, &spec.name).map_err(|error| error.to_string())?;
+        // Traces of one name share their file, also across virtual hosts.
+        let mut writers = running
+            .values()
+            .filter(|trace| trace.spec.name == spec.name);
+        let format = writers.next().map(|trace| trace.spec.format);
+        if let Some(format) = format.or_else(|| format_of(&file))
+            && format != spec.format
+        {
+            return Err(format!(
+                "the file {}.log has the format {}. Choose that format or another name, or delete \
+                 the file",
+                spec.name,
+                format.as_str()
+            ));
+        }
         let consumer = blocked.block_on(runtime, consume(api, &spec));
         let consumer = consumer.ok_or("the node is stopping")?;
         let (mut channel, queue) = consumer.map_err(|closed| closed.explanation().to_owned())?;
