@@ -17,10 +17,12 @@ from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status, 
 from harness.history import Confirm, Send
 from harness.management import Three
 from harness.options import address
+from harness.page import opened
 from harness.paths import TESTS
 from harness.quiet import assert_quiet, quietly
 from harness.servers import Leveret, StartFailed, free_port
 from harness.traffic import traffic
+from playwright.sync_api import expect
 from previous_release import PREVIOUS
 from wire import Wire
 
@@ -304,6 +306,35 @@ def test_search_for_stuck_messages_asks_for_the_finalize(old, new, tmp_path, clo
     done = subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert done.returncode != 0
     assert "finalize_upgrade" in done.stderr
+
+
+def test_page_works_beside_the_previous_release(old, new, tmp_path, closing, chromium):
+    cluster = closing(Three(old, tmp_path))
+    upgraded = cluster.nodes[0]
+    upgraded.binary = new
+    cluster.start().whole()
+    channel = Wire.opened(address(cluster.nodes[1])).channel()
+    channel.confirm()
+    # Both releases lead some of these queues.
+    queues = [f"work-{number}" for number in range(8)]
+    for queue in queues:
+        channel.declare(queue, durable=True, arguments={"x-dead-letter-exchange": "missing"})
+        channel.put(queue, b"rejected", b"ready")
+        channel.reject(channel.get(queue, no_ack=False).delivery_tag, requeue=False)
+    with opened(chromium, cluster.apis[0].port) as page:
+        page.log_in()
+        page.ready("")
+        expect(page.tab.get_by_text("has stuck dead letters").first).to_be_visible()
+        page.menu("Queues")
+        expect(page.row("1 message is stuck: no route")).to_have_count(len(queues))
+        for queue in queues:
+            page.open(f"queues/%2F/{queue}?tab=messages")
+            expect(page.tab.get_by_role("button", name="ready", exact=True)).to_be_visible()
+        for view in ("connections", "channels", "exchanges", "events", *(f"logs/{name_of(node)}" for node in cluster.nodes), "cluster"):
+            page.open(view)
+            expect(page.tab.locator("#outdated")).to_be_hidden()
+        expect(page.row(name_of(cluster.nodes[1])).first).to_contain_text(PREVIOUS.name)
+        assert page.problems == []
 
 
 def test_doctor_works_beside_the_previous_release(old, new, tmp_path, closing):

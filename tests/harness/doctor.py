@@ -38,8 +38,8 @@ def connect(node: Any, user: str = "guest", password: str = "guest", vhost: str 
 
 
 def flattened(findings: list[Finding]) -> list[Finding]:
-    """Each finding, followed by its effects."""
-    return [finding for cause in findings for finding in (cause, *cause.get("effects", []))]
+    """Each finding, followed by its effects and by the similar ones."""
+    return [finding for first in findings for finding in (first, *first.get("effects", []), *flattened(first.get("similar", [])))]
 
 
 def poll(node: Any, is_done: Callable[[list[Finding]], object], meanwhile: Action | None) -> list[Finding]:
@@ -76,7 +76,7 @@ def cure(node: Any, kind: str, text: str = "", *, meanwhile: Action | None = Non
         by_hand()
     paste(node, finding["command"])
     if last_resort:
-        assert any(verb in finding["last_resort"]["warning"] for verb in ("delete", "discard"))
+        assert any(verb in finding["last_resort"]["warning"] for verb in ("delete", "discard", "dead-letters"))
         paste(node, finding["last_resort"]["command"])
     poll(node, lambda found: all((it["kind"], it.get("queue")) != (kind, finding.get("queue")) for it in found) and serves(node.port), meanwhile)
     channel = client or connect(node)

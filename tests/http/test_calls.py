@@ -195,6 +195,22 @@ def test_direct_replies_are_paired(node):
     check_direct_reply_to(node.api, plain_channel(node.server), plain_channel(node.server))
 
 
+def test_calls_and_replies_that_were_rolled_back_are_not_counted(node):
+    channel = plain_channel(node.server)
+    for queue in ("service", "replies"):
+        channel.declare(queue, exclusive=True)
+    channel.call("tx.select")
+    for call_id, end in (("withdrawn", "tx.rollback"), ("sent", "tx.commit")):
+        channel.publish("", "service", b"", correlation_id=call_id, reply_to="replies")
+        channel.call(end)
+    assert channel.get("service").properties["correlation_id"] == "sent"
+    for end, replies in (("tx.rollback", 0), ("tx.commit", 1)):
+        channel.publish("", "replies", b"", correlation_id="sent")
+        channel.call(end)
+        assert [(row["calls"], row["replies"]) for row in node.api.get(CALLS).json["rows"]] == [(1, replies)]
+    channel.wire.close()
+
+
 def test_unreadable_bodies_are_delivered_and_counted(node):
     channel = connect(node.server)
     channel.declare("odd", exclusive=True)

@@ -160,11 +160,11 @@ def test_one_node_finds_the_trouble_of_clients_on_the_others(three, name, tmp_pa
     assert found["consumer_stuck"]["summary"].startswith("Client 'sleeper' ")
     assert found["redelivery_loop"]["queue"] == "poison"
     assert "from 'worker' to exchange 'amq.direct'" in found["unroutable"]["evidence"][1]
+    assert f"at exchange 'amq.direct': '{name}'." in found["unroutable"]["evidence"][-1]
     for kind in kinds:
         paste(asked, found[kind], tmp_path)
     api = three.apis[0]
-    api.eventually(f"/queues/%2F/{q(growing)}", lambda queue: queue["effective_policy_definition"].keys() == {"max-length-bytes"})
-    api.eventually("/queues/%2F/poison", lambda queue: queue["effective_policy_definition"] == {"delivery-limit": 20})
+    assert api.get("/operator-policies").json == [], "neither queue has a dead-letter exchange, so a limit would drop messages"
     api.eventually("/queues/%2F/held", lambda queue: queue.get("messages_ready") == 1)
     worker.close()
     for queue in (growing, "held", "poison"):

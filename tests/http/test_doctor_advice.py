@@ -231,15 +231,28 @@ def test_full_queue_and_stuck_dead_letters(node):
     until(lambda: client.declare("dead", passive=True).message_count == 3, "the dead letter arrives")
 
 
+def parking(client):
+    """The arguments that keep a queue's dead letters in the queue `parked`."""
+    client.declare("parked", durable=True)
+    return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "parked"}
+
+
 def test_key_that_a_failing_message_blocks(node):
     client = connect(node)
-    fill(client, "orders", 2, **QUORUM, **{"x-message-key": "routing-key", "x-key-concurrency": 1, "x-delivery-limit": 1000})
+    fill(client, "orders", 2, **QUORUM, **parking(client), **{"x-message-key": "routing-key", "x-key-concurrency": 1, "x-delivery-limit": 1000})
 
     def fail():
         if message := client.get("orders", no_ack=False):
             client.reject(message.delivery_tag)
 
     cure(node, "key_blocked", "Key 'orders'", meanwhile=fail, last_resort=True, client=client)
+
+
+def test_dead_letters_that_are_dropped(node):
+    client = connect(node)
+    client.declare("source", arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+    client.put("source", b"x")
+    cure(node, "dead_letters_dropped", "routing key 'dead'", meanwhile=lambda: client.put("source", b"x"), by_hand=lambda: client.declare("dead"), client=client)
 
 
 def test_full_key_index(node):
@@ -261,7 +274,7 @@ def test_full_key_index(node):
 def test_growth_loops_and_unroutable_publishes(node):
     client = connect(node)
     fill(client, "notifications.info")
-    fill(client, "poison", **QUORUM, **{"x-delivery-limit": 100_000})
+    fill(client, "poison", **QUORUM, **parking(client), **{"x-delivery-limit": 100_000})
 
     def misbehave():
         for _ in range(5):
@@ -270,9 +283,11 @@ def test_growth_loops_and_unroutable_publishes(node):
             if message := client.get("poison", no_ack=False):
                 client.reject(message.delivery_tag)
 
-    cure(node, "queue_growing", "notifications.info", meanwhile=misbehave, last_resort=True, client=client)
-    client.put("notifications.info", *[bytes(1 << 20)] * 70)
+    assert "last_resort" not in find(node, "queue_growing", "notifications.info", misbehave)
+    reader = connect(node)
+    cure(node, "queue_growing", meanwhile=misbehave, by_hand=lambda: reader.consume("notifications.info", no_ack=True), client=client)
     cure(node, "redelivery_loop", meanwhile=misbehave, last_resort=True, client=client)
+    until(lambda: client.get("parked"), "the failing message is kept")
     cure(node, "unroutable", meanwhile=misbehave, by_hand=lambda: client.declare("nowhere"), client=client)
 
 

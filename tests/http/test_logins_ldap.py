@@ -7,6 +7,8 @@ from harness.directory import GROUPS, LOCKS, ODD, PASSWORD, PATTERN, PEOPLE, USE
 from harness.federation import until
 from harness.logins import certificate_settings, code
 from harness.management import q
+from harness.page import opened
+from playwright.sync_api import expect
 
 LOOKUP = {
     "auth_ldap.dn_lookup_attribute": "cn",
@@ -198,3 +200,25 @@ def test_disabled_or_deleted_account_loses_its_connections(launch, directory, fi
         node.ctl("clear_auth_backend_cache")
         assert code(lambda: wire.next(0)) == 530
         other.channel().declare("ann-1")
+
+
+@pytest.mark.leveret_only
+def test_page_gives_a_user_of_the_directory_its_tags_and_virtual_hosts(launch, directory, chromium):
+    with directory.broker(launch, {**PATTERN, **QUERIES}) as node, opened(chromium, node.api.port) as page:
+        tab = page.tab
+        page.log_in("bob", "wrong")
+        expect(tab.get_by_role("alert").filter(has_text="401")).to_be_visible()
+        page.log_in("bob", PASSWORD)
+        page.ready("")
+        expect(tab.get_by_label("vhost", exact=True).get_by_role("option")).to_have_text(["all", "one"])
+        expect(tab.get_by_role("link", name="Users")).to_be_hidden()
+        page.open("queues")
+        form = page.unfold("Add a queue")
+        for queue, result in (("ann-1", "Access refused"), ("bob-1", "was added")):
+            form.get_by_label("Name", exact=True).fill(queue)
+            form.get_by_role("button", name="Add queue").click()
+            page.says(result)
+        tab.get_by_role("button", name="Log out").click()
+        page.log_in("ann", PASSWORD)
+        page.menu("Users")
+        expect(page.row("ldap")).to_contain_text("ok")

@@ -79,7 +79,7 @@ def test_pages_that_need_no_setup(follow):
         "clients/dead-letters.md": ["\nfirst\n"],
         "clients/consumer-timeouts.md": ['Setting policy "deadline"'],
         "clients/retries.md": ['Setting policy "retry"', 'Setting policy "mail"'],
-        "reference/dead-letters.md": ["name\tmessages\tmessages_dlx\n"],
+        "reference/dead-letters.md": ["name\tmessages\tmessages_dlx\tmessages_dlx_cause\n"],
         "clients/streams.md": ["\none\ntwo\nthree\nthree\n"],
         "clients/deduplication.md": ['Setting policy "once"', "Listing deduplication keys"],
         "operate/tracing.md": ["5 bytes, routed to orders\n", "routing_key: publish.\n"],

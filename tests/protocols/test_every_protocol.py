@@ -417,5 +417,10 @@ def test_page_names_the_protocols(node, chromium, user):
         for client in clients:
             expect(page.row(user).get_by_role("cell", name=client.listed, exact=True)).to_be_visible()
         expect(page.row(clients[1].id)).to_be_visible()
+        for connection in node.api.get("/connections").json:
+            if connection["user"] == user:
+                page.open(f"connections/{q(connection['name'])}")
+                expect(page.tab.get_by_role("definition").filter(has_text=connection["protocol"]).first).to_be_visible()
+                expect(page.tab.locator("#outdated")).to_be_hidden()
         page.open(f"search?q={q(clients[1].id)}")
         expect(page.tab.get_by_role("table", name="Connections").get_by_role("link", name=clients[1].id)).to_be_visible()

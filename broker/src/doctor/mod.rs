@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_bytes::{DataFeature, GroupId, QueueId};
+use leveret_client::amqp::uri::Uri;
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Facts, Scope};
 use leveret_management::{ApiSlot, Past, entries_behind};
@@ -73,6 +74,7 @@ pub(crate) fn gather(
     let past = |age_ms| api.as_ref().map(|api| api.past(age_ms)).unwrap_or_default();
     let (start, middle) = (past(window_s * 1000), past(window_s * 500));
     let probes = queries::by_node(node, &Probe { window_s });
+    absence::sample(node);
     let mut facts = Facts {
         window_s,
         not_started: node.base().readiness().not_ready_reason(),
@@ -99,11 +101,11 @@ pub(crate) fn gather(
     if facts.not_started.is_none() {
         facts.queues = queues(node, scope, [&start, &middle]);
         let links = leveret_federation::all_links(node).into_iter();
-        facts.failed_links = links.filter_map(failed_link).collect();
+        facts.failed_links = (links.filter_map(|link| failed_link(node, link))).collect();
     }
     facts.now_ms = leveret_node::wall_ms();
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
-    absence::gather(node, &mut facts);
+    absence::gather(node, past, &mut facts);
     access::gather(node, &mut facts);
     arguments::gather(node, scope, &mut facts);
     startup::gather(node, &mut facts);
@@ -167,9 +169,10 @@ fn damage(report: leveret_stats::DamageReport) -> facts::Damage {
     }
 }
 
-fn failed_link(link: leveret_stats::LinkReport) -> Option<facts::FailedLink> {
+fn failed_link(node: &Node, link: leveret_stats::LinkReport) -> Option<facts::FailedLink> {
     Some(facts::FailedLink {
         error: link.error?,
+        absent_node: (Uri::parse(&link.uri).ok()).and_then(|uri| absence::lost_target(node, &uri)),
         vhost: link.vhost,
         upstream: link.upstream,
         name: link.name,

@@ -1,6 +1,7 @@
 //! The clients that a node refuses or holds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use leveret_bytes::QueueId;
 use leveret_config::Protocol;
@@ -24,7 +25,6 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Service {
     let mut service = Service {
         barriers: barriers.map(|barrier| barrier.1).collect(),
         refusals: refusals(node, window_s.saturating_mul(1000)),
-        unroutable: unroutable(node, window_s),
         open_websockets: open_websockets(node),
         rejected_peers: node.admin().peers().rejections(),
         written_bytes_per_s: super::probe::written_bytes_per_s(node, window_s),
@@ -32,6 +32,7 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Service {
         ..Service::default()
     };
     service.barriers.dedup();
+    add_unroutable(node, window_s, &mut service);
     // The real process's figures would change a seed's trace.
     if !leveret_host::is_simulated() {
         service.os_pid = std::process::id();
@@ -72,12 +73,16 @@ fn polled_queues(channels: &[ChannelReport]) -> BTreeSet<QueueId> {
     polled.map(|flow| flow.queue.id).collect()
 }
 
-fn unroutable(node: &Node, window_s: u64) -> Vec<(String, String, [u64; 2])> {
+fn add_unroutable(node: &Node, window_s: u64, service: &mut Service) {
     // The totals of the virtual hosts are read at a whole second too.
     let since_ms = (node.now_ms() / 1000).saturating_sub(window_s) * 1000;
-    let mut all = node.exchange_flows().unroutable_since(since_ms);
-    all.truncate(EXCHANGES_MAX);
-    all
+    let all = node.exchange_flows().unroutable_since(since_ms);
+    for (vhost, exchange, counts, keys) in all.into_iter().take(EXCHANGES_MAX) {
+        (service.unroutable).push((vhost.clone(), exchange.clone(), counts));
+        service.unroutable_keys.push((vhost, exchange, keys));
+    }
+    let window = Duration::from_secs(window_s);
+    (service.dropped_letters).extend(node.queue_reports().dropped_letters(window));
 }
 
 /// The WebSocket listeners that admit every origin, if `guest` need not be local and needs no

@@ -29,6 +29,7 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Vec<(QueueId, Symptoms)> {
         let unused_ms = queue.unused_since_ms().map(age);
         (discards.is_some() || unused_ms.is_some()).then_some(Symptoms {
             unused_ms,
+            has_had_consumer: queue.has_had_consumer(),
             discards,
         })
     })
@@ -65,6 +66,9 @@ fn read_metadata(topology: &Topology, facts: &mut Facts) {
             let target = queue.settings.dead_letter_exchange.as_deref();
             if target.is_some_and(|name| topology.exchange(vhost.name(), name).is_some()) {
                 facts.dead_lettering_queues.insert(queue.id);
+                if queue.keeps_dead_letters() {
+                    facts.keeping_queues.insert(queue.id);
+                }
             }
             if queue.settings.single_active_consumer {
                 facts.single_consumer_queues.insert(queue.id);

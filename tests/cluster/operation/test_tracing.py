@@ -97,6 +97,32 @@ def test_the_way_of_a_message_is_told_by_any_node(cluster, name):
     assert gone[0]["index"] > logged[0]["index"]
 
 
+def test_header_selects_messages_and_each_step_is_one_line(cluster, name):
+    one, two, _ = cluster.nodes
+    good, bad = "traceparent=00-4bf9-*", "attempt=7"
+    for header in (good, bad):
+        ctl(two, "trace", "--header", header, "--record", "--for", "10m")
+
+    def steps(header, *words):
+        return [line.split()[2] for line in ctl(two, "trace", "--header", header, *words).splitlines()]
+
+    with connect(one) as connection:
+        ch = connection.channel()
+        ch.queue_declare(name, durable=True, arguments={"x-delivery-limit": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "missing"})
+        for headers in ({"traceparent": "00-other-01"}, {"traceparent": "00-4bf9-01", "token": "secret"}, {"attempt": 7}):
+            ch.basic_publish("", name, b"x", pika.BasicProperties(headers=headers, delivery_mode=2))
+        ch.tx_select()
+        for answer in (ch.basic_ack, ch.basic_ack, ch.basic_reject, ch.basic_reject):
+            answer(until(lambda: ch.basic_get(name)[0]).delivery_tag)
+            ch.tx_commit()
+    until(lambda: steps(good, "--verbose").count("gone") == 3 and "stuck" in steps(bad))
+    assert steps(good) == ["published", "enqueued", "delivered", "acked"]
+    assert sorted(steps(bad)) == ["delivered", "delivered", "enqueued", "published", "requeued", "requeued", "stuck"]
+    assert set(steps(good, "--verbose")) == {"published", "logged", "delivered", "acked", "gone"}
+    assert trace(two, "--header", good)[0]["headers"] == {"traceparent": "00-4bf9-01"}
+    assert "NAME=VALUE" in ctl(two, "trace", "--header", "traceparent", code=65)
+
+
 def test_why_a_message_is_gone_is_told_while_it_happens(cluster, name):
     one, two, three = cluster.nodes
     dead = f"{name}-dead"

@@ -1,7 +1,9 @@
 //! Trace events: the steps in a watched message's life. They are serialized between nodes and for
 //! the CLI.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use leveret_amqp_codec::PropertiesRef;
 use leveret_bytes::{GroupId, QueueId};
@@ -9,8 +11,12 @@ use leveret_queue::entry::{SETTLED_ACKED, SETTLED_PURGED};
 use leveret_queue::{DeadReason, Seq};
 use serde::{Deserialize, Serialize};
 
+use crate::watch::{Watch, header_text};
+
 /// Limit on queue names in one event. Further queues are only counted.
 pub const QUEUES_MAX: usize = 32;
+/// The header of W3C Trace Context. Events have it even if no watch names it.
+const TRACE_HEADER: &str = "traceparent";
 
 /// The properties by which a watch identifies a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, PartialOrd, Ord)]
@@ -21,15 +27,22 @@ pub struct Ids {
     /// The `correlation_id` property.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub correlation_id: Option<String>,
+    /// The headers that watches name, and `traceparent`. Other headers may hold secrets.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
 }
 
 impl Ids {
     /// Reads the ids from a message's properties.
-    pub fn of(properties: &PropertiesRef<'_>) -> Ids {
+    pub(crate) fn of(raw: &[u8], watches: &[Arc<Watch>]) -> Ids {
+        let properties = PropertiesRef::new(raw);
+        let names = watches.iter().filter_map(|watch| watch.header_name());
+        let header = |name: &str| Some((name.to_owned(), header_text(&properties, name)?));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Ids {
             message_id: properties.message_id().map(text),
             correlation_id: properties.correlation_id().map(text),
+            headers: names.chain([TRACE_HEADER]).filter_map(header).collect(),
         }
     }
 }
@@ -125,24 +138,15 @@ pub enum EventKind {
         why: String,
         /// The dead-letter exchange.
         exchange: String,
-        /// Names of the target queues, at most [`QUEUES_MAX`]. If there are none, the message is
-        /// dropped.
+        /// Names of the target queues, at most [`QUEUES_MAX`].
         queues: Vec<String>,
         /// The source queue.
         queue: QueueId,
         /// The message's sequence number in the source queue.
         seq: Seq,
-    },
-    /// The message was requeued, and the log records that.
-    CameBack {
-        /// The queue that the message returned to.
-        queue: QueueId,
-        /// The message's sequence number in the queue.
-        seq: Seq,
-        /// How often the message has been requeued so far.
-        times: u32,
-        /// The Raft log index; `None` if the group is not replicated.
-        index: Option<u64>,
+        /// The message stays in its source for now. Otherwise it is dropped if it has no target.
+        #[serde(default)]
+        stuck: bool,
     },
     /// A range of messages was removed from a queue.
     Gone {
@@ -157,6 +161,9 @@ pub enum EventKind {
         /// The Raft log index; `None` if the group is not replicated.
         index: Option<u64>,
     },
+    /// An event of another release, which no timeline shows.
+    #[serde(other)]
+    Unknown,
 }
 
 impl EventKind {
@@ -170,12 +177,12 @@ impl EventKind {
         match self {
             EventKind::Published { .. }
             | EventKind::Refused { .. }
-            | EventKind::QueueDeleted { .. } => None,
+            | EventKind::QueueDeleted { .. }
+            | EventKind::Unknown => None,
             EventKind::Logged { queue, seq, .. }
             | EventKind::Delivered { queue, seq, .. }
             | EventKind::Settled { queue, seq, .. }
-            | EventKind::DeadLettered { queue, seq, .. }
-            | EventKind::CameBack { queue, seq, .. } => Some((*queue, *seq)),
+            | EventKind::DeadLettered { queue, seq, .. } => Some((*queue, *seq)),
             EventKind::Gone { queue, first, .. } => Some((*queue, *first)),
         }
     }

@@ -16,7 +16,9 @@
 
 pub mod event;
 pub mod firehose;
+pub mod pattern;
 pub mod ring;
+pub mod steps;
 pub mod timeline;
 pub mod watch;
 
@@ -24,7 +26,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use leveret_amqp_codec::PropertiesRef;
 use leveret_bytes::{GroupId, QueueId};
 use leveret_queue::entry::{EntryReader, Op, batch};
 use leveret_queue::{EntryBuf, Seq};
@@ -193,6 +194,11 @@ impl Tracing {
         })
     }
 
+    /// The ids that the events of a message with these encoded properties get.
+    pub fn ids_of(&self, properties: &[u8]) -> Ids {
+        Ids::of(properties, &self.inner.lock().watches)
+    }
+
     /// Records an event.
     pub fn record(&self, now_ms: u64, ids: Ids, what: EventKind) {
         self.ring.push(now_ms, ids, what);
@@ -249,7 +255,7 @@ impl Tracing {
                             && table.iter().any(|(queue, _)| w.may_concern(*queue))
                     };
                     if op.refused() > 0 && watches.iter().any(matches) {
-                        let ids = Ids::of(&PropertiesRef::new(properties));
+                        let ids = Ids::of(properties, &watches);
                         self.record(now_ms, ids, EventKind::Refused { group, index });
                     }
                     for slot in op.slots() {
@@ -258,9 +264,11 @@ impl Tracing {
                         };
                         let (queue, seq) = (*queue, *next);
                         *next = next.saturating_add(1);
-                        let mut watches = watches.iter();
-                        if watches.any(|w| w.may_concern(queue) && w.matches_ids(properties)) {
-                            let ids = Ids::of(&PropertiesRef::new(properties));
+                        if watches
+                            .iter()
+                            .any(|w| w.may_concern(queue) && w.matches_ids(properties))
+                        {
+                            let ids = Ids::of(properties, &watches);
                             let what = EventKind::Logged {
                                 group,
                                 index,
@@ -280,22 +288,9 @@ impl Tracing {
                         self.removed(*queue, (range.first, range.count), reason, index, now_ms);
                     }
                 }
-                Op::Return(slot) => {
-                    let Some((queue, _)) = table.get(usize::from(slot)).filter(|(q, _)| of(*q))
-                    else {
-                        continue;
-                    };
-                    for back in op.seqs() {
-                        let what = EventKind::CameBack {
-                            queue: *queue,
-                            seq: back.seq,
-                            times: back.delivery_count,
-                            index,
-                        };
-                        self.ring.push_if_watched(now_ms, what);
-                    }
-                }
-                Op::Deliver(_) | Op::Ttl(_) | Op::Relocated => {}
+                // A Return op also counts a delivery in advance, or marks a dead letter. The
+                // consumer's session records the real returns.
+                Op::Return(_) | Op::Deliver(_) | Op::Ttl(_) | Op::Relocated => {}
             }
         }
     }

@@ -138,7 +138,7 @@ fn watches_and_events_are_bounded() {
 fn events_of_all_nodes_merge_into_one_timeline() {
     let ids = Ids {
         message_id: Some("a".to_owned()),
-        correlation_id: None,
+        ..Ids::default()
     };
     let client = Client {
         vhost: "/".to_owned(),
@@ -193,14 +193,14 @@ fn events_of_all_nodes_merge_into_one_timeline() {
     let picked = timeline.select(&request(Some("a"), None), seen);
     let words: Vec<_> = picked
         .iter()
-        .map(|(node, event)| (node.as_str(), timeline.describe(&event.what).0))
+        .map(|(node, event)| (node.as_str(), timeline.describe(&event.what, true).0))
         .collect();
     assert_eq!(
         words,
         [("n3", "published"), ("n1", "logged"), ("n2", "gone")]
     );
-    let text = timeline.describe(&picked[2].1.what).1;
-    assert_eq!(text, "q #1 and 4 behind it: acked, entry 5");
+    let text = timeline.describe(&picked[2].1.what, true).1;
+    assert_eq!(text, "q #1 and 4 behind it: acked or moved, entry 5");
 }
 
 #[test]
@@ -221,11 +221,20 @@ fn queue_deletion_is_reported_once() {
     let picked = timeline.select(&request(Some("a"), None), seen);
     let told: Vec<&str> = picked
         .iter()
-        .map(|(_, e)| timeline.describe(&e.what).0)
+        .map(|(_, e)| timeline.describe(&e.what, true).0)
         .collect();
     assert_eq!(told, ["logged", "logged", "gone", "gone"]);
     assert_eq!(
-        timeline.describe(&picked[3].1.what).1,
+        timeline.describe(&picked[3].1.what, true).1,
         "(deleted queue 5): queue deleted"
     );
+}
+
+#[test]
+fn event_of_another_release_is_skipped() {
+    let text =
+        r#"{"number":1,"at_ms":5,"event":"came_back","queue":7,"seq":1,"times":9,"index":3}"#;
+    let event: Event = serde_json::from_str(text).unwrap();
+    let seen = vec![("old".to_owned(), event)];
+    assert_eq!(Timeline::default().select(&request(None, None), seen), []);
 }

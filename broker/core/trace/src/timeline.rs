@@ -11,6 +11,7 @@ use leveret_queue::Seq;
 use serde::{Deserialize, Serialize};
 
 use super::event::{Client, Event, EventKind, Ids};
+use super::pattern::Pattern;
 use super::ring::Page;
 use super::watch::WatchRequest;
 
@@ -88,13 +89,19 @@ impl Timeline {
             // These match only through an earlier event with the same sequence number or ids.
             EventKind::Refused { .. }
             | EventKind::Gone { .. }
-            | EventKind::CameBack { .. }
-            | EventKind::QueueDeleted { .. } => return false,
+            | EventKind::QueueDeleted { .. }
+            | EventKind::Unknown => return false,
             EventKind::Logged { queue, .. }
             | EventKind::Delivered { queue, .. }
             | EventKind::Settled { queue, .. } => of_queue(*queue, &[]),
         };
+        // A node of the previous release records no headers.
+        let has_header = |(name, pattern): &(String, String)| match event.ids.headers.get(name) {
+            Some(text) => Pattern::new(pattern).matches(text.as_bytes()),
+            None => self.known(&event.what).next().is_some(),
+        };
         concerns
+            && request.header.as_ref().is_none_or(has_header)
             && is(&request.message_id, &event.ids.message_id)
             && is(&request.correlation_id, &event.ids.correlation_id)
     }
@@ -115,9 +122,9 @@ impl Timeline {
         let mut picked: Vec<NodeEvent> = seen
             .into_iter()
             .filter(|(_, event)| match &event.what {
-                EventKind::Gone { .. }
-                | EventKind::CameBack { .. }
-                | EventKind::QueueDeleted { .. } => self.known(&event.what).next().is_some(),
+                EventKind::Gone { .. } | EventKind::QueueDeleted { .. } => {
+                    self.known(&event.what).next().is_some()
+                }
                 EventKind::Refused { .. } => self.published.contains(&event.ids),
                 _ => self.matches(request, event),
             })
@@ -136,7 +143,10 @@ impl Timeline {
     }
 
     /// The matching messages that an event covers.
-    fn known(&self, what: &EventKind) -> impl Iterator<Item = &(QueueId, Seq)> + use<'_> {
+    pub(crate) fn known(
+        &self,
+        what: &EventKind,
+    ) -> impl Iterator<Item = &(QueueId, Seq)> + use<'_> {
         let places = what.places().map(|places| self.places.range(places));
         places.into_iter().flatten()
     }
@@ -157,8 +167,8 @@ impl Timeline {
         is_new
     }
 
-    /// Formats an event for display, as (kind, details).
-    pub fn describe(&self, what: &EventKind) -> (&'static str, String) {
+    /// Formats an event for display, as (kind, details). `is_verbose` adds groups and log entries.
+    pub fn describe(&self, what: &EventKind, is_verbose: bool) -> (&'static str, String) {
         let by = |client: &Client| {
             format!(
                 "{} ({}), user {}",
@@ -167,8 +177,15 @@ impl Timeline {
         };
         let at = |queue: &QueueId, seq: &Seq| format!("{} #{seq}", self.queue(*queue));
         let entry = |index: &Option<u64>| match index {
-            Some(index) => format!(", entry {index}"),
-            None => String::new(),
+            Some(index) if is_verbose => format!(", entry {index}"),
+            _ => String::new(),
+        };
+        let in_log = |group, index| {
+            if is_verbose {
+                format!(" in group {group}{}", entry(index))
+            } else {
+                String::new()
+            }
         };
         match what {
             EventKind::Published {
@@ -180,19 +197,23 @@ impl Timeline {
                 bytes,
                 transaction,
             } => {
+                let is_reply = |key: &String| key.starts_with("amq.rabbitmq.reply-to.");
                 let to = match (queues.is_empty(), more_queues) {
+                    (true, _) if exchange.is_empty() && routing_keys.iter().any(is_reply) => {
+                        "a direct reply's address".to_owned()
+                    }
                     (true, _) => "no queue".to_owned(),
                     (false, 0) => queues.join(", "),
                     (false, more) => format!("{} and {more} more", queues.join(", ")),
                 };
                 let tx = if *transaction {
-                    ", in a transaction"
+                    " if its transaction commits"
                 } else {
                     ""
                 };
                 let keys = routing_keys.join("', '");
                 let text = format!(
-                    "by {}, exchange '{exchange}', key '{keys}', {bytes} bytes{tx}, routed to {to}",
+                    "by {}, exchange '{exchange}', key '{keys}', {bytes} bytes, routed to {to}{tx}",
                     by(client)
                 );
                 ("published", text)
@@ -203,13 +224,12 @@ impl Timeline {
                 queue,
                 seq,
             } => (
-                "logged",
-                format!("{} in group {group}{}", at(queue, seq), entry(index)),
+                if is_verbose { "logged" } else { "enqueued" },
+                format!("{}{}", at(queue, seq), in_log(group, index)),
             ),
-            EventKind::Refused { group, index } => (
-                "refused",
-                format!("a queue of group {group} is full{}", entry(index)),
-            ),
+            EventKind::Refused { group, index } => {
+                ("refused", format!("by a queue{}", in_log(group, index)))
+            }
             EventKind::QueueDeleted { queue } => {
                 ("gone", format!("{}: queue deleted", self.queue(*queue)))
             }
@@ -240,7 +260,7 @@ impl Timeline {
                 seq,
             } => {
                 let text = match how.as_str() {
-                    "returned" => format!("{} as {} closed", at(queue, seq), by(client)),
+                    "returned" => format!("{}, unanswered by {}", at(queue, seq), by(client)),
                     _ => format!("{} by {}", at(queue, seq), by(client)),
                 };
                 (settle_label(how), text)
@@ -251,6 +271,7 @@ impl Timeline {
                 queues,
                 queue,
                 seq,
+                stuck,
             } => {
                 let to = if queues.is_empty() {
                     "no queue".to_owned()
@@ -261,17 +282,15 @@ impl Timeline {
                     "{}: {why}, exchange '{exchange}', routed to {to}",
                     at(queue, seq)
                 );
-                ("dead-lettered", text)
+                let kind = match why.as_str() {
+                    _ if *stuck => "stuck",
+                    _ if queues.is_empty() => "dropped",
+                    "due" => "passed on",
+                    _ => "dead-lettered",
+                };
+                (kind, text)
             }
-            EventKind::CameBack {
-                queue,
-                seq,
-                times,
-                index,
-            } => {
-                let text = format!("{}, {times} times by now{}", at(queue, seq), entry(index));
-                ("came back", text)
-            }
+            EventKind::Unknown => ("unknown", String::new()),
             EventKind::Gone {
                 queue,
                 first,
@@ -282,6 +301,12 @@ impl Timeline {
                 let rest = match count {
                     0 | 1 => String::new(),
                     count => format!(" and {} behind it", count - 1),
+                };
+                // The log has one reason for both.
+                let why = if why == "acked" {
+                    "acked or moved"
+                } else {
+                    why
                 };
                 (
                     "gone",

@@ -304,6 +304,9 @@ impl Call {
                 self.error().unwrap_or("an error")
             ),
             Outcome::NotRouted => "Not routed: no queue is bound to this key.".to_owned(),
+            Outcome::ExpiredUnread if self.deadline_us().is_none() => {
+                "Unread: no consumer took the call while its caller waited.".to_owned()
+            }
             Outcome::ExpiredUnread => {
                 "Expired unread: no consumer took the call before its timeout.".to_owned()
             }

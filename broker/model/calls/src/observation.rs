@@ -76,7 +76,8 @@ fn address_key(address: &[u8]) -> u64 {
 }
 
 impl Observation {
-    /// Observes a publish. With `may_roll_back`, the message belongs to an open transaction.
+    /// Observes a publish. With `may_roll_back`, the message belongs to a transaction, whose
+    /// commit can still fail.
     pub fn of_publish(
         message: Message<'_>,
         destination: Destination<'_>,

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use leveret_bytes::QueueId;
+use leveret_trace::steps::Steps;
 use leveret_trace::timeline::{NodeEvent, NodeEvents, QueueName, Timeline};
-use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
+use leveret_trace::watch::{SECONDS_MAX, WatchRequest, parse_header};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -69,16 +70,20 @@ pub fn run(
         return Err(Failure::new(exit::DATA_ERROR, text));
     }
     let text = |name: &str| request.option(name).map(str::to_owned);
+    let header = request.option("header").map(parse_header).transpose();
     let filter = WatchRequest {
         number: std::process::id().into(),
         vhost: request.vhost().to_owned(),
         message_id: text("message-id"),
         correlation_id: text("correlation-id"),
+        header: header.map_err(|text| Failure::new(exit::DATA_ERROR, text))?,
         queue: text("queue"),
         seconds: 0,
     };
     let mut next: BTreeMap<String, u64> = BTreeMap::new();
     let mut way = Timeline::default();
+    let is_verbose = request.flag("verbose") || format == Format::Json;
+    let mut steps = Steps::default();
     let mut passed_over = BTreeMap::new();
     let mut silent;
     let until = Instant::now() + Duration::from_secs(duration_s);
@@ -128,9 +133,12 @@ pub fn run(
             passed_over.insert(node.clone(), page.passed_over);
             seen.extend(page.events.into_iter().map(|event| (node.clone(), event)));
         }
-        let picked = way.select(&filter, seen);
+        let mut picked = way.select(&filter, seen);
+        if !is_verbose {
+            picked = steps.select(&way, picked);
+        }
         count += picked.len();
-        show(&way, &picked, format, console)?;
+        show(&way, &picked, (format, is_verbose), console)?;
         if more {
             continue;
         }
@@ -165,7 +173,7 @@ pub fn run(
 fn show(
     way: &Timeline,
     picked: &[NodeEvent],
-    format: Format,
+    (format, is_verbose): (Format, bool),
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let mut out = String::new();
@@ -182,7 +190,7 @@ fn show(
             out.push_str(&format!("{value}\n"));
             continue;
         }
-        let (what, details) = way.describe(&event.what);
+        let (what, details) = way.describe(&event.what, is_verbose);
         let time = time(event.at_ms);
         let details = details.replace(char::is_control, "?");
         out.push_str(&format!("{time}  {node}  {what:<13}  {details}\n"));

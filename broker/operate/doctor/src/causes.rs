@@ -5,15 +5,18 @@
 //!
 //! # Invariants
 //! - No finding is dropped, and a cause is as severe as its worst effect.
+//! - A finding is an effect only of one that can have caused it. Findings that only share their
+//!   remedy are listed as similar.
 //! - An effect gives no advice about a party that only suffers from the cause.
 //! - A lost majority that takes several missing nodes is no effect of one of them. It follows them
 //!   as a finding of its own.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use crate::checks::agents::is_of_process;
 use crate::checks::nodes::{absent, is_cut_off};
 use crate::diagnosis::{Finding, Kind, Severity};
-use crate::facts::{Facts, Presence};
+use crate::facts::{Facts, Node, Presence, Queue, Sample};
 use crate::rank::{self, Harm};
 use crate::text::{quoted, some_of};
 
@@ -212,39 +215,65 @@ impl<'a> Search<'a> {
                 [Some(Suspect::Any(NoMajority)), None]
             }
             NoMajority if self.facts.nodes.len() == 2 => only_absent(),
-            QueuesUnavailable => only_absent(),
+            QueuesUnavailable if lacks_absent_voter(self.facts) => only_absent(),
             TransactionsWaiting => [Some(Suspect::Any(QueuesUnavailable)), None],
             SlowNode => [on_node(SlowDisk), None],
             ReplicaLagging => [on_node(SlowDisk), on_node(SlowNode)],
             PublishersThrottled => [Some(Suspect::Any(SlowDisk)), None],
-            kind @ (AuthBackendFailing | UnreadNotifications) => [Some(Suspect::Any(kind)), None],
-            StaleQueue => [lost_node, Some(Suspect::Any(StaleQueue))],
-            NoConsumer | QueueGrowing | AgentDeparted | MessagesDiscarded => [lost_node, None],
+            StaleQueue | NoConsumer | QueueGrowing | AgentDeparted | MessagesDiscarded => {
+                [lost_node, None]
+            }
             _ => [None, None],
         };
         suspects.into_iter().flatten().collect()
     }
 }
 
+/// Whether a queue without a leader has a replica on an absent node.
+fn lacks_absent_voter(facts: &Facts) -> bool {
+    let mut unavailable = facts.queues.iter().filter(|queue| queue.is_unavailable());
+    unavailable.any(|queue| {
+        let group = facts.groups.get(&queue.group);
+        group.is_none_or(|group| absent(facts).any(|node| group.voters.contains(&node.name)))
+    })
+}
+
+/// The absent nodes that clients may still be waiting for, or moving away from.
+pub(crate) fn recently_lost(facts: &Facts) -> impl Iterator<Item = (&Node, u64)> {
+    let with_time = |node: &Node| facts.absent_ms.get(&node.name).copied().unwrap_or(0);
+    // A node that hangs keeps the connections of its clients open.
+    absent(facts)
+        .map(move |node| (node, with_time(node)))
+        .filter(|(node, ms)| node.presence != Presence::Down || *ms <= RECONNECT_MS)
+}
+
 /// The queues whose last consumers left when a node became absent, with that node's name.
 fn orphaned(facts: &Facts) -> HashMap<(&str, &str), &str> {
     let mut orphaned = HashMap::new();
-    for node in absent(facts) {
-        let absent_ms = facts.absent_ms.get(&node.name).copied().unwrap_or(0);
-        // A node that hangs keeps the connections of its clients open.
-        if node.presence == Presence::Down && absent_ms > RECONNECT_MS {
-            continue;
-        }
+    for (node, absent_ms) in recently_lost(facts) {
         let same_time = absent_ms.saturating_sub(LATER_MS)..=absent_ms + EARLIER_MS;
+        let samples = facts.before_absence.get(&node.name);
         for queue in facts.queues.iter().filter(|queue| queue.consumers == 0) {
-            let symptoms = facts.symptoms.get(&queue.id);
-            let unused_ms = symptoms.and_then(|symptoms| symptoms.unused_ms);
-            if unused_ms.is_some_and(|ms| same_time.contains(&ms)) {
+            let Some(symptoms) = facts.symptoms.get(&queue.id) else {
+                continue;
+            };
+            // A declare and a failover also restart the time, so it proves no consumer.
+            let before = samples.and_then(|samples| samples.get(&queue.id));
+            if symptoms.unused_ms.is_some_and(|ms| same_time.contains(&ms))
+                && (symptoms.has_had_consumer || was_served(facts, queue, before))
+            {
                 orphaned.insert((&*queue.vhost, &*queue.name), &*node.name);
             }
         }
     }
     orphaned
+}
+
+/// Whether a queue had consumers under a leader that is lost. `before` is from that leader's time.
+fn was_served(facts: &Facts, queue: &Queue, before: Option<&Sample>) -> bool {
+    let was_unread = before.is_some_and(|sample| sample.ready > 0 && sample.unacked == 0);
+    let has_delivered = before.is_some_and(|sample| sample.delivered > 0);
+    !was_unread && (has_delivered || is_of_process(facts, queue))
 }
 
 /// The first cause in a finding's chain; `None` if the finding has no cause, or if the chain is a
@@ -281,7 +310,30 @@ pub(crate) fn nest(mut findings: Vec<Finding>, facts: &Facts) -> Vec<Finding> {
             adopt(cause, effect, link.is_victim);
         }
     }
-    slots.into_iter().flatten().map(name_parties).collect()
+    fold_similar(slots.into_iter().flatten().map(name_parties).collect())
+}
+
+/// Lists the findings that one remedy ends under the worst of them, for each virtual host.
+fn fold_similar(mut findings: Vec<Finding>) -> Vec<Finding> {
+    use Kind::{AuthBackendFailing, StaleQueue, UnreadNotifications};
+    rank::sort(&mut findings);
+    let mut listed: Vec<Finding> = Vec::new();
+    let mut worst = BTreeMap::new();
+    for finding in findings {
+        if matches!(
+            finding.kind,
+            AuthBackendFailing | StaleQueue | UnreadNotifications
+        ) {
+            let key = (finding.kind, finding.vhost.clone());
+            let at = *worst.entry(key).or_insert(listed.len());
+            if let Some(first) = listed.get_mut(at) {
+                first.similar.push(finding);
+                continue;
+            }
+        }
+        listed.push(finding);
+    }
+    listed
 }
 
 fn adopt(cause: &mut Finding, mut effect: Finding, is_victim: bool) {

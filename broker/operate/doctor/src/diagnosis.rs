@@ -91,6 +91,8 @@ pub enum Kind {
     FinalizeDue,
     /// Dead letters or due messages cannot enter their targets.
     DeadLettersStuck,
+    /// A queue drops dead letters or due messages that have no route.
+    DeadLettersDropped,
     /// A queue has not stored its parts of committed transactions.
     TransactionsWaiting,
     /// A queue keeps stuck messages that the previous release would drop.
@@ -185,6 +187,9 @@ pub struct Finding {
     /// The findings that this one has caused, worst first. They have no effects of their own.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) effects: Vec<Finding>,
+    /// Further findings of this kind, which need the same remedy and are not its effects.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) similar: Vec<Finding>,
     /// The further queues that it is about.
     #[serde(skip)]
     pub(crate) further_queues: Vec<String>,
@@ -229,6 +234,7 @@ impl Finding {
             connection: None,
             host: None,
             effects: Vec::new(),
+            similar: Vec::new(),
             further_queues: Vec::new(),
             suspects: Vec::new(),
             harm: Harm::of(kind),
@@ -259,8 +265,8 @@ impl Finding {
 
     /// Completes the commands for the place where the node runs.
     pub(crate) fn locate(&mut self, deployment: &Deployment) {
-        for effect in &mut self.effects {
-            effect.locate(deployment);
+        for nested in self.effects.iter_mut().chain(&mut self.similar) {
+            nested.locate(deployment);
         }
         if let Some(command) = &mut self.command {
             *command = deployment.locate(command);
@@ -370,6 +376,12 @@ impl fmt::Display for Diagnosis {
                     || effect.connection.is_some() && effect.command.is_some();
                 if has_remedy && !effect.is(finding.kind) {
                     effect.write(f, "                 ")?;
+                }
+            }
+            for similar in &finding.similar {
+                writeln!(f, "         Likewise: {}", similar.summary)?;
+                for effect in &similar.effects {
+                    writeln!(f, "                 Effect: {}", effect.summary)?;
                 }
             }
             writeln!(f)?;

@@ -100,8 +100,8 @@ pub struct Facts {
     pub rejecting_queues: BTreeMap<QueueId, Option<String>>,
     /// The queues whose deliveries an operator has paused.
     pub paused_queues: BTreeSet<QueueId>,
-    /// The virtual host, name and error of each shovel that has failed.
-    pub failed_shovels: Vec<(String, String, String)>,
+    /// The shovels that have failed.
+    pub failed_shovels: Vec<FailedShovel>,
     /// The virtual host, name, reason and waiting messages of each shovel that is blocked.
     pub blocked_shovels: Vec<(String, String, String, u64)>,
     /// The nodes that run, and do not answer before they have finished starting.
@@ -116,12 +116,16 @@ pub struct Facts {
     pub service_problems: Vec<(Name, ServiceProblem)>,
     /// For how long each absent node has been seen to be absent. This can be 5 s too short.
     pub absent_ms: BTreeMap<String, u64>,
+    /// By absent node: the last earlier sample of each queue that has no consumer now.
+    pub before_absence: BTreeMap<String, BTreeMap<QueueId, Sample>>,
     /// The misspelled arguments of queues and exchanges.
     pub unknown_arguments: Vec<UnknownArgument>,
     /// The queues that have any symptom.
     pub symptoms: BTreeMap<QueueId, Symptoms>,
     /// The queues whose dead-letter exchange exists.
     pub dead_lettering_queues: BTreeSet<QueueId>,
+    /// Those of them that keep a dead letter until it has arrived.
+    pub keeping_queues: BTreeSet<QueueId>,
     /// The queues with a single active consumer.
     pub single_consumer_queues: BTreeSet<QueueId>,
     /// The topics of oslo.messaging's RPC servers, by virtual host.
@@ -147,6 +151,23 @@ pub struct FailedLink {
     pub name: String,
     /// The latest failure. It has no password.
     pub error: String,
+    /// The absent member to which its URI leads.
+    pub absent_node: Option<String>,
+}
+
+/// A shovel that has failed.
+#[derive(Debug, Clone, Default)]
+pub struct FailedShovel {
+    /// The virtual host.
+    pub vhost: String,
+    /// The shovel's name.
+    pub name: String,
+    /// The latest failure. It has no password.
+    pub error: String,
+    /// The absent member to which a URI of the failed end leads.
+    pub absent_node: Option<String>,
+    /// The queue of the failed end, if it is one of this cluster.
+    pub queue: Option<QueueId>,
 }
 
 /// A queue group with its own members.
@@ -186,6 +207,17 @@ impl Facts {
     pub fn sessions(&self) -> BTreeMap<&str, &SessionFacts> {
         let all = self.services.values().flat_map(|service| &service.sessions);
         all.map(|session| (&*session.pid, session)).collect()
+    }
+
+    /// The latest routing keys of a virtual host's unroutable publishes, by exchange.
+    pub(crate) fn unroutable_keys(&self, vhost: &str) -> BTreeMap<&str, BTreeSet<&str>> {
+        let mut found = BTreeMap::<_, BTreeSet<_>>::new();
+        let all = self.services.values().flat_map(|it| &it.unroutable_keys);
+        for (_, exchange, keys) in all.filter(|(own, _, keys)| own == vhost && !keys.is_empty()) {
+            let known = found.entry(exchange.as_str()).or_default();
+            known.extend(keys.iter().map(String::as_str));
+        }
+        found
     }
 
     /// Removes the queues and clients outside `scope`.
@@ -349,6 +381,11 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// Whether no leader serves the queue.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        !self.has_leader && self.now.is_none()
+    }
+
     /// The consumers and the connections that poll.
     pub(crate) fn readers(&self) -> u32 {
         self.consumers.saturating_add(self.pollers)
@@ -488,6 +525,8 @@ pub enum StartObstacle {
 pub struct Symptoms {
     /// The time since the queue last had a consumer, a get or a declare.
     pub unused_ms: Option<u64>,
+    /// Whether its leader knows that it has had a consumer.
+    pub has_had_consumer: bool,
     /// Its run of discards, if that reaches into the window.
     pub discards: Option<Discards>,
 }

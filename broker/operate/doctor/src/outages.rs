@@ -406,6 +406,51 @@ fn restart_of_a_service_is_no_outage() {
 }
 
 #[test]
+fn lost_node_explains_only_the_queues_and_shovels_that_needed_it() {
+    let mut cloud = Cloud::healthy();
+    cloud.lose(1, Presence::Down, 10_000);
+    let mut before = std::collections::BTreeMap::new();
+    // The failover has restarted the time of each queue.
+    for (name, ready, delivered) in [
+        ("never read", 0, 0),
+        ("read long ago", 5, 9),
+        ("reply_stale", 5, 0),
+        ("read under the lost leader", 0, 9),
+        ("read under this leader", 0, 0),
+    ] {
+        let sample = Sample {
+            ready,
+            delivered,
+            ..Sample::default()
+        };
+        before.insert(cloud.abandon(name, [5; 3], 9000).id, sample);
+    }
+    cloud.symptoms("read under this leader").has_had_consumer = true;
+    cloud.facts.before_absence.insert("b@h".to_owned(), before);
+    let shovel = |name: &str, node: Option<&str>| FailedShovel {
+        name: name.to_owned(),
+        absent_node: node.map(str::to_owned),
+        ..FailedShovel::default()
+    };
+    cloud.facts.failed_shovels = vec![shovel("to b", Some("b@h")), shovel("far", None)];
+    let diagnosis = cloud.diagnose();
+    let (down, others) = diagnosis.findings.split_first().unwrap();
+    let names = down.effects.iter().map(|it| it.summary.split('\'').nth(1));
+    let mut names = Vec::from_iter(names.flatten());
+    names.sort_unstable();
+    let expected = [
+        "read under the lost leader",
+        "read under this leader",
+        "to b",
+    ];
+    assert_eq!(names, expected, "{diagnosis}");
+    // One stale queue has not caused another.
+    let stale = others.iter().find(|it| it.is(crate::Kind::StaleQueue));
+    let stale = stale.unwrap();
+    assert_eq!((stale.effects.len(), stale.similar.len()), (0, 3));
+}
+
+#[test]
 fn first_finding_of_each_outage_is_its_cause() {
     for outage in OUTAGES {
         let mut cloud = Cloud::healthy();

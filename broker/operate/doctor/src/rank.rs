@@ -36,7 +36,9 @@ impl Harm {
             | ClientsRefused | LimitReached | SlowDisk | ConsumerStuck | QueueStalled
             | QueuePaused | QueueFull | KeyBlocked | RedeliveryLoop | DeadLettersStuck
             | TransactionsWaiting | FederationLinkDown | ShovelDown | ShovelBlocked
-            | CallsUnanswered | CallsFailing | MessagesDiscarded => Harm::SomeClients,
+            | CallsUnanswered | CallsFailing | MessagesDiscarded | DeadLettersDropped => {
+                Harm::SomeClients
+            }
             StaleQueue | UnreadNotifications => Harm::Routine,
             _ => Harm::Risk,
         }
@@ -76,6 +78,7 @@ pub(crate) fn arrange(mut all: Vec<Finding>) -> Vec<Finding> {
     let mut listed = Vec::from_iter(all.into_iter().flatten());
     for finding in &mut listed {
         finding.effects = arrange(std::mem::take(&mut finding.effects));
+        finding.similar = arrange(std::mem::take(&mut finding.similar));
     }
     listed
 }

@@ -26,6 +26,13 @@ pub struct Service {
     /// The virtual host and the name of the exchanges at which messages were unroutable within the
     /// window, with the numbers of the dropped and the returned ones.
     pub unroutable: Vec<(String, String, [u64; 2])>,
+    /// The virtual host and the name of those exchanges, with the latest routing keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unroutable_keys: Vec<(String, String, Vec<String>)>,
+    /// By queue id: the number of dead letters or due messages that the queue has lately dropped
+    /// for lack of a route, and the cause.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dropped_letters: BTreeMap<QueueId, (u64, String)>,
     /// The running peers with which its handshakes fail, and the reason.
     pub rejected_peers: BTreeMap<String, String>,
     /// The id of its process.

@@ -170,7 +170,7 @@ fn growth_is_serious_if_it_fills_a_disk_within_a_day() {
         "from 0 to 61440",
         "1.0 MiB/s",
         "disk of b@h is full in 2 hours",
-        "'^in$'",
+        "Start its consumers",
     ];
     one(Kind::QueueGrowing, Serious, &parts, |facts| {
         facts.nodes[1].disk_free.now = 11 * GIB;
@@ -241,9 +241,13 @@ fn bursts_backlogs_that_shrink_and_streams_are_no_growth() {
 }
 
 #[test]
-fn existing_operator_policy_keeps_its_keys_and_no_limit_rejects() {
+fn no_advice_makes_a_queue_drop_messages() {
     let mut facts = healthy();
-    facts.queues = vec![queue("in", [0, 30, 60], 5)];
+    facts.queues = vec![queue("in", [0, 30, 60], 0)];
+    facts.queues[0].quorum = true;
+    each(&mut facts.queues[0], |sample, at| {
+        sample.redelivered = 100 * at
+    });
     facts.queues[0].operator_policy = Some("caps".to_owned());
     let caps = facts
         .policies
@@ -251,18 +255,18 @@ fn existing_operator_policy_keeps_its_keys_and_no_limit_rejects() {
         .or_default();
     (caps.priority, caps.definition) = (7, [("expires".to_owned(), "9".to_owned())].into());
     let text = diagnose(facts.clone(), &Scope::ALL).to_string();
+    assert!(text.contains("keeps growing") && text.contains("again and again"));
+    assert!(!text.contains("_policy"), "{text}");
+    // A dead letter is kept, and the new policy has the keys of the current one.
+    facts.keeping_queues.insert(QueueId(1));
+    let text = diagnose(facts, &Scope::ALL).to_string();
     for part in [
         "--priority 8",
-        r#"{"expires":9,"max-length-bytes":67108864}"#,
+        "'^in$'",
+        r#"{"delivery-limit":20,"expires":9}"#,
     ] {
         assert!(text.contains(part), "{text}");
     }
-    facts.rejecting_queues.insert(QueueId(1), None);
-    assert!(
-        diagnose(facts, &Scope::ALL).findings[0]
-            .last_resort
-            .is_none()
-    );
 }
 
 #[test]
@@ -366,6 +370,7 @@ fn redeliveries_are_a_loop_unless_they_are_consumed() {
             &["redelivered 80000", command],
             |facts| {
                 facts.queues[0].quorum = quorum;
+                facts.keeping_queues.insert(facts.queues[0].id);
                 each(&mut facts.queues[0], |sample, at| {
                     sample.redelivered = at * 40_000
                 });

@@ -6,7 +6,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::trace::TracePoll;
 use leveret_topology::NodeInfo;
-use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
+use leveret_trace::watch::{SECONDS_MAX, WatchRequest, parse_header};
 use serde_json::{Map, Value, json};
 
 use super::operations::{find_vhost, worded};
@@ -32,11 +32,13 @@ fn asked(node: &Node, request: &Request) -> Result<WatchRequest> {
         let text = format!("--for is at most {SECONDS_MAX} s");
         return Err(Failure::new(exit::DATA_ERROR, text));
     }
+    let header = request.option("header").map(parse_header).transpose();
     Ok(WatchRequest {
         number: number("number").unwrap_or(0),
         vhost: vhost.to_owned(),
         message_id: text("message-id"),
         correlation_id: text("correlation-id"),
+        header: header.map_err(|text| Failure::new(exit::DATA_ERROR, text))?,
         queue: text("queue"),
         seconds,
     })

@@ -3,6 +3,7 @@
 //! `x-death` header.
 
 pub(super) mod attempt;
+mod cause;
 mod cycles;
 mod in_flight;
 mod pacer;
@@ -17,7 +18,7 @@ use leveret_amqp_codec::PropertiesRef;
 use leveret_amqp10_codec::without_hidden_keys;
 use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle};
 use leveret_topology::{QueueInfo, QueueType};
-use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
+use leveret_trace::event::{EventKind, QUEUES_MAX};
 use parking_lot::{RwLock, RwLockWriteGuard};
 
 use self::attempt::Attempt;
@@ -63,6 +64,7 @@ pub(crate) struct DeadLetters {
     pub(super) in_flight: in_flight::InFlight,
     pacer: Arc<Pacer>,
     pub(crate) stuck: stuck::StuckQueues,
+    pub(crate) dropped: cause::DroppedLetters,
     /// Moving a local dead letter holds a read lock.
     moving: RwLock<()>,
     unroutable: AtomicU64,
@@ -77,6 +79,7 @@ impl DeadLetters {
             in_flight: in_flight::InFlight::new(limits.node_bytes as usize),
             pacer: Arc::new(Pacer::new(limits.targets as usize)),
             stuck: Default::default(),
+            dropped: Default::default(),
             moving: RwLock::default(),
             unroutable: AtomicU64::new(0),
         }
@@ -294,6 +297,7 @@ impl DeadLetters {
                     is_cycle(&headers, deaths, queue.name.as_bytes())
                 })
                 .collect();
+            attempt.is_cycle = !cyclic.is_empty();
             if !dead.refused {
                 self.cycles.report(source, &cyclic, now_ms);
             }
@@ -316,19 +320,23 @@ impl DeadLetters {
                 attempt.postpone(Obstacle::Unroutable, &[]);
             } else if !has_replied {
                 self.unroutable.fetch_add(1, Ordering::Relaxed);
+                attempt.note_drop(groups, message.routing_key);
             }
         }
         if self.base.tracing().has_watches() && !dead.refused {
-            self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);
+            self.trace_dead(attempt, dead, exchange.as_str(), &queues, now_ms);
         }
         let checks = checks.as_deref();
         let is_kept = attempt.hand_on == HandOn::AtLeastOnce;
-        let Some(delayed) = Delayed::split(&queues, &properties, is_kept) else {
-            return attempt.add(groups, queues, checks, &message, deaths);
-        };
-        let waiting = delayed.message(&message, self.base.now_ms());
-        attempt.add(groups, delayed.queues.clone(), checks, &waiting, deaths);
-        attempt.add(groups, delayed.others.clone(), checks, &message, deaths);
+        match Delayed::split(&queues, &properties, is_kept) {
+            None => attempt.add(groups, queues, checks, &message, deaths),
+            Some(delayed) => {
+                let waiting = delayed.message(&message, self.base.now_ms());
+                attempt.add(groups, delayed.queues.clone(), checks, &waiting, deaths);
+                attempt.add(groups, delayed.others.clone(), checks, &message, deaths);
+            }
+        }
+        attempt.routing_key = keys.into_iter().next();
     }
 
     /// Counts the first attempt of a dead letter. Without its exchange, an at-most-once one is lost.
@@ -357,12 +365,13 @@ impl DeadLetters {
     /// Records the dead letter's targets for message tracing.
     pub(super) fn trace_dead(
         &self,
-        source: &QueueInfo,
+        attempt: &Attempt,
         dead: &DeadLetter,
         exchange: &str,
         queues: &[Arc<QueueInfo>],
         now_ms: u64,
     ) {
+        let source = &attempt.source;
         let properties = dead.message.properties();
         let involves = |name: &str| {
             source.name.as_str() == name || queues.iter().any(|q| q.name.as_str() == name)
@@ -381,7 +390,8 @@ impl DeadLetters {
             queues: names.map(|queue| queue.name.to_string()).collect(),
             queue: dead.queue,
             seq: dead.seq,
+            stuck: attempt.is_postponed(),
         };
-        tracing.record(now_ms, Ids::of(&PropertiesRef::new(properties)), what);
+        tracing.record(now_ms, tracing.ids_of(properties), what);
     }
 }

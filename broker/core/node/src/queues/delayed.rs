@@ -118,9 +118,11 @@ impl DeadLetters {
             headers.insert(DELAY_HEADER, FieldValue::Long(-delay_ms.cast_signed()));
         }
         let properties = PropertiesEdit::new(raw).headers(&headers).to_bytes();
-        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+        let key_refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let encoded = PropertiesRef::new(&properties);
-        let (queues, checks) = attempt.route(groups, exchange, &keys, &Attributes::new(&encoded));
+        let (queues, checks) =
+            attempt.route(groups, exchange, &key_refs, &Attributes::new(&encoded));
+        attempt.routing_key = keys.into_iter().next();
         if queues.is_empty() && !attempt.is_postponed() {
             if is_mandatory {
                 attempt.postpone(Obstacle::Unroutable, &[]);
@@ -128,10 +130,11 @@ impl DeadLetters {
                 let mut counts = Counts::default();
                 counts.unroutable(false);
                 self.base.counters().add(&mut counts);
+                attempt.note_drop(groups, routing_key);
             }
         }
         if self.base.tracing().has_watches() && !dead.refused {
-            self.trace_dead(source, dead, exchange, &queues, now_ms);
+            self.trace_dead(attempt, dead, exchange, &queues, now_ms);
         }
         let due = NewMessage {
             exchange: published_to,

@@ -83,6 +83,12 @@ impl QueueRef<'_> {
         (self.0.consumers.attached == 0).then_some(self.0.last_used_ms)
     }
 
+    /// Whether the queue is known to have had a consumer. A new leader knows that only of an
+    /// auto-delete queue.
+    pub fn has_had_consumer(&self) -> bool {
+        self.0.had_consumer
+    }
+
     /// The messages that the queue has read from disk, and those that it has written.
     pub fn disk_messages(&self) -> (u64, u64) {
         self.0.disk_messages()

@@ -72,6 +72,7 @@ fields! { ListedQueue<'_>, |q| {
     "messages_delayed" [Stats] => retrying(q.report?).or_else(|| q.has_retry().then_some(0))?,
     "messages_dlx" [Cli] => stuck(q.report?).unwrap_or(0),
     "messages_dlx" [Stats] => stuck(q.report?).or(q.shows_letters().then_some(0))?,
+    "messages_dlx_cause" [Cli] => q.report?.stuck.as_ref().map_or("", |stuck| stuck.cause.as_str()),
     "messages_dlx_cause" [Stats] => &q.report?.stuck.as_ref()?.cause,
     "oldest_message_age_ms" [Cli, Stats] => q.report?.oldest_age_ms?,
     "paused" [Cli, Http] => q.info.is_paused(),

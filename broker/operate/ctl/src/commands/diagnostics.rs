@@ -77,18 +77,23 @@ pub(super) const LOGS: &[Command] = &[
         .about("Follows messages through the cluster, from recorded and live events")
         .usage(
             "[--vhost <vhost>] [--message-id <id>] [--correlation-id <id>] [--queue <queue>] \
-             [--for <time>] [--record]",
+             [--header <name>=<value>] [--for <time>] [--record] [--verbose]",
         )
         .switches(&[
             text("message-id"),
             text("correlation-id"),
             text("queue"),
+            text("header"),
             text("for"),
             flag("record"),
+            flag("verbose"),
         ])
         .tools(&[])
         .properties(&[AuditsFirstPoll])
-        .examples(&["--queue orders --for 30s"]),
+        .examples(&[
+            "--queue orders --for 30s",
+            "--header 'traceparent=00-4bf92f35*' --for 30s",
+        ]),
     command("trace_on")
         .about("Starts the firehose, which copies a virtual host's messages to amq.rabbitmq.trace")
         .usage("[--vhost <vhost>]")

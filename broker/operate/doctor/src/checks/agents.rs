@@ -27,25 +27,38 @@ pub(super) struct Departure<'a> {
 /// The departure of this queue's server, if it has left.
 pub(super) fn departure<'a>(facts: &Facts, queue: &'a Queue) -> Option<Departure<'a>> {
     let unused_ms = facts.symptoms.get(&queue.id)?.unused_ms?;
+    let (topic, host) = topic_and_host(facts, queue).filter(|_| unused_ms >= LONG_MS)?;
+    Some(Departure {
+        topic,
+        host,
+        unused_ms,
+    })
+}
+
+/// The parts of the name `TOPIC.HOST`.
+fn topic_and_host<'a>(facts: &Facts, queue: &'a Queue) -> Option<(&'a str, &'a str)> {
     let (topics, name) = (facts.rpc_topics.get(&queue.vhost)?, &queue.name);
-    if unused_ms < LONG_MS || name.contains("_fanout") {
+    if name.contains("_fanout") {
         return None;
     }
     // Both a topic and a host can contain dots.
     let (at, _) = name
         .match_indices('.')
         .find(|(at, _)| topics.contains(&name[..*at]))?;
-    Some(Departure {
-        topic: &name[..at],
-        host: &name[at + 1..],
-        unused_ms,
-    })
+    Some((&name[..at], &name[at + 1..]))
 }
 
 /// Whether all servers of an RPC topic share this queue.
 pub(super) fn is_topic(facts: &Facts, queue: &Queue) -> bool {
     let topics = facts.rpc_topics.get(&queue.vhost);
     topics.is_some_and(|topics| topics.contains(&queue.name))
+}
+
+/// Whether the queue is named like one that an OpenStack process declares for its own consumer.
+pub(crate) fn is_of_process(facts: &Facts, queue: &Queue) -> bool {
+    is_topic(facts, queue)
+        || super::queues::is_per_process(&queue.name)
+        || topic_and_host(facts, queue).is_some()
 }
 
 pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use leveret_calls::ServiceProblem;
+use leveret_calls::{ServiceProblem, is_celery_control, is_oslo_fanout};
 
 use crate::causes::{self, Suspect};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
@@ -45,18 +45,29 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         add_calls(&mut findings[at], problem, state, facts.window_s);
     }
     let unrouted = problems.iter().filter(|(_, problem)| problem.unrouted > 0);
-    let unrouted: HashMap<_, _> = unrouted.map(|(v, t)| (v.as_str(), &t.queue)).collect();
+    let mut called = HashMap::<&str, Vec<&str>>::new();
+    for (vhost, problem) in unrouted {
+        called
+            .entry(vhost.as_str())
+            .or_default()
+            .push(&problem.queue);
+    }
     for finding in findings
         .iter_mut()
         .filter(|f| f.is(Kind::Unroutable) && f.queue.is_none())
     {
-        let key = finding
-            .vhost
-            .as_deref()
-            .and_then(|vhost| unrouted.get(vhost));
-        finding
-            .suspects
-            .extend(key.map(|key| Suspect::Queue((*key).clone())));
+        let vhost = finding.vhost.as_deref().unwrap_or_default();
+        let Some(called) = called.get(vhost) else {
+            continue;
+        };
+        // A missing service explains no publish with another routing key.
+        let is_explained = facts.unroutable_keys(vhost).iter().all(|(exchange, keys)| {
+            is_oslo_fanout(exchange)
+                || is_celery_control(exchange)
+                || keys.iter().all(|key| called.contains(key))
+        });
+        let service = called.last().filter(|_| is_explained);
+        (finding.suspects).extend(service.map(|key| Suspect::Queue((*key).to_owned())));
     }
 }
 

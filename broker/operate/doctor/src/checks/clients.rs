@@ -13,6 +13,10 @@ use crate::rank::Harm;
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
+/// The most exchanges whose unroutable routing keys a finding names, and the most keys of each.
+const EXCHANGES_MAX: usize = 5;
+const KEYS_MAX: usize = 8;
+
 pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     blocked(facts, scope, findings);
     findings.extend(throttled(facts));
@@ -20,7 +24,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         facts
             .unroutable
             .iter()
-            .filter_map(|sum| unroutable(facts, sum)),
+            .filter_map(|sum| unroutable(facts, scope, sum)),
     );
 }
 
@@ -127,7 +131,7 @@ fn exchange_name(name: &str) -> String {
     }
 }
 
-fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
+fn unroutable(facts: &Facts, scope: &Scope, sum: &Unroutable) -> Option<Finding> {
     let exchanges = sum.exchanges.iter();
     let (of_celery, mut exchanges): (Vec<_>, Vec<_>) =
         exchanges.partition(|(name, _)| is_celery_control(name));
@@ -174,6 +178,19 @@ fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
         )
     };
     sources.sort_by_key(|(_, (name, count))| (is_oslo_fanout(name), Reverse(*count)));
+    // The keys may be those of other users' messages.
+    let keys = (scope.user.is_none()).then(|| facts.unroutable_keys(&sum.vhost));
+    let keys = exchanges.iter().filter_map(|(name, _)| {
+        let keys = keys.as_ref()?.get(name.as_str())?;
+        let keys = Vec::from_iter(keys.iter().take(KEYS_MAX).map(|key| quoted(key))).join(", ");
+        (!is_oslo_fanout(name)).then(|| {
+            format!(
+                "The latest routing keys at {}: {keys}.",
+                exchange_name(name)
+            )
+        })
+    });
+    let keys = Vec::from_iter(keys.take(EXCHANGES_MAX));
     let exchanges = some_of(exchanges.iter().map(|(name, [dropped, returned])| {
         format!("{} to {}", dropped + returned, exchange_name(name))
     }));
@@ -202,6 +219,7 @@ fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
         }))
         .fix(advice, ctl(list, Some(("vhost", &sum.vhost)), &[]))
         .weighing(dropped + returned);
+    finding.evidence.extend(keys);
     finding.vhost = Some(sum.vhost.clone());
     if is_broadcast {
         finding.harm = Harm::Routine;

@@ -12,6 +12,13 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         if let Some((count, cause)) = facts.stuck_dead_letters.get(&queue.id) {
             findings.push(stuck(queue, *count, cause));
         }
+        let services = facts.services.values();
+        let dropped = services.filter_map(|service| service.dropped_letters.get(&queue.id));
+        findings.extend(
+            dropped
+                .max()
+                .map(|(count, cause)| dropping(queue, *count, cause)),
+        );
         if facts.will_keep.contains(&queue.id) {
             findings.push(will_keep(queue));
         }
@@ -20,17 +27,32 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
 
 fn stuck(queue: &Queue, count: u64, cause: &str) -> Finding {
     let predicate = "has stuck dead letters or due messages";
-    let columns = ["name", "state", "messages", "messages_dlx"];
+    let columns = ["name", "messages_dlx", "messages_dlx_cause"];
     about(queue, Kind::DeadLettersStuck, Warning, predicate)
         .because(format!(
             "They cannot enter their target, so the queue keeps and retries {count}. Cause: \
              {cause}."
         ))
         .fix(
-            "Remove the cause: declare the missing exchange or binding, make room in the target \
-             queue, or start that queue's nodes. `leveret messages` with `--stuck` shows, replays \
+            "Remove the cause: declare the missing exchange, binding or queue, make room in the \
+             target queue, or start that queue's nodes. `leveret messages` with `--stuck` shows, replays \
              and deletes the stuck messages.",
             within(queue, "list_queues", &columns),
+        )
+        .weighing(count)
+}
+
+fn dropping(queue: &Queue, count: u64, cause: &str) -> Finding {
+    let predicate = "drops dead letters or due messages that reach no queue";
+    about(queue, Kind::DeadLettersDropped, Warning, predicate)
+        .because(format!(
+            "It has lately lost {}. Cause: {cause}.",
+            counted(count, "message")
+        ))
+        .fix(
+            "Correct the exchange or the routing key, or declare the missing exchange, binding or \
+             queue. This command lists the bindings.",
+            within(queue, "list_bindings", &[]),
         )
         .weighing(count)
 }
@@ -84,8 +106,8 @@ pub(super) fn with_space_holders(finding: Finding, facts: &Facts, vhost: Option<
 fn will_keep(queue: &Queue) -> Finding {
     // Each node stops dropping them as soon as it runs this release.
     let predicate = "no longer drops stuck messages after this upgrade";
-    let evidence = "Under release 0.7.0 it drops stuck dead letters that exceed its length limit, \
-                    and those that have expired or overflowed when space runs short.";
+    let evidence = "Before the upgrade it dropped stuck dead letters beyond its length limit, \
+                    and those that had expired or overflowed when space ran short.";
     let columns = ["name", "arguments", "effective_policy_definition"];
     about(queue, Kind::QueueWillKeep, Notice, predicate)
         .because(evidence.to_owned())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::causes::Suspect;
 use crate::diagnosis::Severity::Warning;
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{Connection, Facts, FailedLink, Scope};
@@ -34,8 +35,13 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
                 ctl("federation_status --only-down", None, &[]),
             );
         finding.vhost = Some(vhost.clone());
-        findings.push(finding.weighing(count));
+        let node = links.iter().find_map(|link| link.absent_node.clone());
+        findings.push(finding.suspecting(node.map(node_down)).weighing(count));
     }
+}
+
+fn node_down(name: String) -> Suspect {
+    Suspect::OnNode(Kind::NodeDown, name)
 }
 
 pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
@@ -47,19 +53,24 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
             findings.push(finding);
         }
     };
-    for (vhost, name, error) in &facts.failed_shovels {
+    for shovel in &facts.failed_shovels {
+        let (vhost, name) = (&shovel.vhost, &shovel.name);
+        let mut unavailable = facts.queues.iter().filter(|queue| queue.is_unavailable());
+        let lacks_queue = unavailable.any(|queue| Some(queue.id) == shovel.queue);
         let finding = Finding::new(
             Kind::ShovelDown,
             Warning,
             subject(vhost, name),
             "has failed",
         )
-        .because(format!("Failure: {}.", quoted(error)))
+        .because(format!("Failure: {}.", quoted(&shovel.error)))
         .fix(
             "It moves no messages. Check its source, its destination and its definition. Then \
              restart it with this command.",
             ctl("restart_shovel", Some(("vhost", vhost)), &[name]),
-        );
+        )
+        .suspecting(shovel.absent_node.clone().map(node_down))
+        .suspecting(lacks_queue.then_some(Suspect::Any(Kind::QueuesUnavailable)));
         add(vhost, finding);
     }
     for (vhost, name, reason, waiting) in &facts.blocked_shovels {
@@ -73,7 +84,8 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
         .because(format!("Cause: {}.", quoted(reason)))
         .fix(
             "Remove the cause at the destination; the messages then move by themselves. If the \
-                 bindings are meant as a filter, set the shovel's dest-unroutable to drop.",
+                 bindings are meant as a filter, set the shovel's dest-unroutable to drop, which \
+                 discards the messages that match none.",
             ctl("shovel_status", None, &[]),
         );
         add(vhost, finding.weighing(*waiting));

@@ -1,7 +1,7 @@
 //! The rules that turn facts into findings.
 
 mod access;
-mod agents;
+pub(crate) mod agents;
 mod arguments;
 mod calls;
 mod clients;

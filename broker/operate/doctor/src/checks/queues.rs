@@ -20,8 +20,6 @@ const REDELIVERIES_MIN: u64 = 10;
 const FULL_SOON_S: u64 = 86_400;
 /// A window of some minutes says nothing about a time further ahead than this many seconds.
 const FORECAST_MAX_S: u64 = 30 * 86_400;
-/// The smallest length limit that is suggested, in bytes.
-const SUGGESTED_BYTES_MIN: u64 = 64 << 20;
 
 const NOTIFICATIONS_ADVICE: &str = "Start the service that reads these notifications, such as \
     Ceilometer. If you need none, set driver = noop in the services' \
@@ -185,7 +183,7 @@ fn discarding(facts: &Facts, queue: &Queue) -> Option<Finding> {
 
 fn unavailable(facts: &Facts, scope: &Scope) -> Option<Finding> {
     let queues = facts.queues.iter();
-    let queues = queues.filter(|queue| !queue.has_leader && queue.now.is_none());
+    let queues = queues.filter(|queue| queue.is_unavailable());
     let first = queues.clone().next()?;
     let count = queues.clone().count() as u64;
     let predicate = if count == 1 {
@@ -318,7 +316,8 @@ fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Opt
     let is_unacked = now.ready <= start.ready;
     let advice = match bottleneck(facts, queue) {
         _ if queue.stream => {
-            "Add disk space, or limit the stream's retention with max-age or max-length-bytes."
+            "Add disk space, or slow its publishers down. A retention would delete its oldest \
+             messages, also unread ones."
         }
         _ if is_unacked => {
             "Its consumers hold these messages without acknowledging them. Make them acknowledge, \
@@ -329,25 +328,13 @@ fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Opt
         None if is_for_notifications(&queue.name) && queue.readers() == 0 => NOTIFICATIONS_ADVICE,
         None => "Start its consumers, or add more.",
     };
-    let finding = finding.fix(advice, within(queue, "list_consumers", &[]));
-    // oslo.messaging repeats a nacked publish without end, so no advice makes a queue reject.
-    if queue.bounded || is_unacked || facts.rejecting_queues.contains_key(&queue.id) {
-        return Some(finding);
-    }
-    let size = (queue.ready_bytes + queue.unacked_bytes).saturating_mul(2);
-    let size = size.max(SUGGESTED_BYTES_MIN);
-    let loss = format!(
-        "makes the queue discard its oldest messages beyond {}",
-        bytes(size)
-    );
-    Some(finding.or_destroy(
-        &loss,
-        policy::set(facts, queue, Tier::Operator, MAX_LENGTH_BYTES.key, size),
-    ))
+    // No advice names a limit. One drops messages, or rejects publishes, which oslo.messaging
+    // repeats without end.
+    Some(finding.fix(advice, within(queue, "list_consumers", &[])))
 }
 
 /// Whether the name is that of a queue which oslo.messaging creates for one process.
-fn is_per_process(name: &str) -> bool {
+pub(super) fn is_per_process(name: &str) -> bool {
     name.contains("_fanout_") || name.starts_with("reply_")
 }
 
@@ -523,10 +510,17 @@ fn looping(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
     Some(or_limit_deliveries(finding, facts, queue))
 }
 
-/// Adds the last resort against a failing message, which only a quorum queue has.
-pub(super) fn or_limit_deliveries(finding: Finding, facts: &Facts, queue: &Queue) -> Finding {
-    let loss =
-        "discards a message after 20 deliveries, unless the queue has a dead-letter exchange";
+/// Adds the way to set a failing message aside. Only a quorum queue has a delivery limit, and it
+/// would drop the message without a dead-letter exchange.
+pub(super) fn or_limit_deliveries(mut finding: Finding, facts: &Facts, queue: &Queue) -> Finding {
+    if !queue.quorum {
+        return finding;
+    }
+    if !facts.keeping_queues.contains(&queue.id) {
+        finding.advice += " With a dead-letter exchange and the strategy at-least-once, a delivery \
+                           limit can set such a message aside.";
+        return finding;
+    }
     let limit = policy::set(facts, queue, Tier::Operator, DELIVERY_LIMIT.key, 20);
-    finding.or_destroy(loss, limit.filter(|_| queue.quorum))
+    finding.or_destroy("dead-letters a message after 20 deliveries", limit)
 }

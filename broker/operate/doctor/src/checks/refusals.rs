@@ -244,7 +244,7 @@ fn has_expired_certificate(facts: &Facts) -> bool {
 }
 
 /// The findings that can make the clients of `node` wait for `what`.
-fn delays(node: &str, what: &str) -> Vec<Suspect> {
+fn delays(facts: &Facts, node: &str, what: &str) -> Vec<Suspect> {
     let own_disk = Suspect::OnNode(Kind::SlowDisk, node.to_owned());
     if what.contains("disk") {
         return vec![own_disk];
@@ -252,14 +252,11 @@ fn delays(node: &str, what: &str) -> Vec<Suspect> {
     if what.contains("memory") {
         return vec![Suspect::OnNode(Kind::PublishersBlocked, node.to_owned())];
     }
-    let causes = [
-        Kind::NoMajority,
-        Kind::QueuesUnavailable,
-        Kind::SlowDisk,
-        Kind::NodeDown,
-        Kind::PublishersBlocked,
-    ];
-    Vec::from_iter(causes.map(Suspect::Any))
+    let causes = [Kind::NoMajority, Kind::QueuesUnavailable, Kind::SlowDisk];
+    let lost = crate::causes::recently_lost(facts);
+    let lost = lost.map(|(node, _)| Suspect::OnNode(Kind::NodeDown, node.name.clone()));
+    let causes = causes.into_iter().map(Suspect::Any).chain(lost);
+    Vec::from_iter(causes.chain([Suspect::Any(Kind::PublishersBlocked)]))
 }
 
 fn waiting(facts: &Facts, findings: &mut Vec<Finding>) {
@@ -289,7 +286,7 @@ fn waiting(facts: &Facts, findings: &mut Vec<Finding>) {
                  the network between them.",
                 ctl("cluster_status", Some(("node", node)), &[]),
             );
-        finding.suspects = delays(node, what);
+        finding.suspects = delays(facts, node, what);
         findings.push(finding.weighing(longest_ms));
     }
 }

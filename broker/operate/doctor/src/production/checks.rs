@@ -301,12 +301,15 @@ fn applications(usage: &Usage) -> [Check; 6] {
         (
             "bounded_queues",
             in_vhosts("Queues and streams without a bound", &usage.unbounded_queues),
-            "Set a policy with max-length, max-length-bytes or message-ttl, or max-age for a stream.",
+            "Give a queue max-length or max-length-bytes only together with overflow = reject-publish, \
+             and make its publishers use confirms. Every other bound, such as a TTL or a stream's \
+             retention, drops messages, also unread ones.",
         ),
         (
             "delivery_limits",
             in_vhosts("Work queues that lack a delivery limit or a dead-letter exchange", &usage.unguarded_queues),
-            "Give them both, so that a bad message neither returns forever nor is lost.",
+            "First give them a dead-letter exchange with a bound queue, and then a delivery limit. A \
+             limit alone drops a message that keeps failing.",
         ),
     ]
     .map(|(name, summary, advice)| check(name, Warning, summary, advice))

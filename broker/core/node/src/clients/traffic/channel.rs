@@ -430,6 +430,13 @@ impl Flow {
         self.mark()
     }
 
+    /// Remembers the routing key of the last publish, which was unroutable.
+    pub(crate) fn note_unroutable_key(&self, key: &[u8], now_ms: u64) {
+        if let Some(last) = &self.publishes {
+            last.exchange.note_unroutable_key(key, now_ms);
+        }
+    }
+
     /// Counts the last publish as unroutable.
     pub(crate) fn unroutable(&mut self, returned: bool) -> bool {
         if let Some(last) = &self.publishes {

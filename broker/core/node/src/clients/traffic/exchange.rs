@@ -22,6 +22,8 @@ const ROUTE_MAX: usize = 256;
 const EXCHANGES_MAX: usize = 16 * 1024;
 /// The maximum number of deleted exchanges whose unroutable messages are remembered.
 const DELETED_MAX: usize = 256;
+/// The maximum number of routing keys of unroutable messages that are remembered per exchange.
+const UNROUTABLE_KEYS_MAX: usize = 8;
 
 /// The messages that one exchange routed to one queue.
 #[derive(Debug, Default)]
@@ -43,6 +45,8 @@ pub struct ExchangeFlow {
     /// Unroutable messages, as (dropped, returned).
     unroutable: [AtomicU64; 2],
     unroutable_series: Mutex<Series<2>>,
+    /// The latest routing keys of unroutable messages, each with the time of its last use.
+    unroutable_keys: Mutex<Vec<(Vec<u8>, u64)>>,
     /// Samples of `incoming` and `outgoing`.
     series: Mutex<Series<2>>,
     queues: Mutex<FxHashMap<QueueId, ToQueue>>,
@@ -72,6 +76,22 @@ impl ExchangeFlow {
     /// Counts a publish that reached no queue.
     pub(crate) fn add_unroutable(&self, returned: bool) {
         self.unroutable[usize::from(returned)].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Remembers the routing key of an unroutable publish, in place of the least recent one.
+    pub(crate) fn note_unroutable_key(&self, key: &[u8], now_ms: u64) {
+        // The keys are a sample, so no publisher waits for another.
+        let Some(mut keys) = self.unroutable_keys.try_lock() else {
+            return;
+        };
+        if let Some((_, used_ms)) = keys.iter_mut().find(|(known, _)| known == key) {
+            *used_ms = now_ms;
+        } else if keys.len() < UNROUTABLE_KEYS_MAX {
+            keys.push((key.to_vec(), now_ms));
+        } else if let Some((oldest, used_ms)) = keys.iter_mut().min_by_key(|(_, ms)| *ms) {
+            key.clone_into(oldest);
+            *used_ms = now_ms;
+        }
     }
 
     /// Counts messages that were each routed to a single queue, given as (queue, count).
@@ -186,6 +206,7 @@ impl ExchangeFlows {
             confirmed: AtomicU64::new(0),
             unroutable: Default::default(),
             unroutable_series: Mutex::default(),
+            unroutable_keys: Mutex::default(),
             series: Mutex::default(),
             queues: Mutex::default(),
         });
@@ -235,16 +256,22 @@ impl ExchangeFlows {
     }
 
     /// The virtual host and the name of each exchange at which messages were unroutable after
-    /// `since_ms`, with the numbers of dropped and returned ones. A deleted exchange counts.
-    pub fn unroutable_since(&self, since_ms: u64) -> Vec<(String, String, [u64; 2])> {
+    /// `since_ms`, with the numbers of dropped and returned ones, and their latest routing keys. A
+    /// deleted exchange counts.
+    pub fn unroutable_since(&self, since_ms: u64) -> Vec<(String, String, [u64; 2], Vec<String>)> {
         let mut flows = Vec::from_iter(self.existing.lock().values().cloned());
         flows.extend(self.deleted.lock().iter().cloned());
         let of = |flow: &Arc<ExchangeFlow>| {
             let before = flow.unroutable_series.lock().all_at(since_ms);
             let now = flow.unroutable();
             let counts = [0, 1].map(|at| now[at].saturating_sub(before[at]));
-            let name = String::from_utf8_lossy(&flow.name);
-            (counts != [0, 0]).then(|| (flow.vhost.to_string(), name.into_owned(), counts))
+            (counts != [0, 0]).then(|| {
+                let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+                let keys = flow.unroutable_keys.lock();
+                let recent = keys.iter().filter(|(_, used_ms)| *used_ms >= since_ms);
+                let keys = recent.map(|(key, _)| text(key)).collect();
+                (flow.vhost.to_string(), text(&flow.name), counts, keys)
+            })
         };
         flows.iter().filter_map(of).collect()
     }

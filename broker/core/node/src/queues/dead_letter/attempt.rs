@@ -11,6 +11,7 @@ use leveret_queue::{
 use leveret_replication::session::OUTCOME_UNKNOWN;
 use leveret_topology::{Budget, Overflow, Publication, QueueInfo, RestoreHold, Routing};
 
+use super::cause::Miss;
 use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::route_entries::SeparateEntries;
 use crate::{Attributes, DuplicateChecks, Queues, enqueue_route, groups_of};
@@ -45,6 +46,9 @@ pub(crate) struct Attempt {
     waits_for_bind: bool,
     /// The version of the topology before the message was routed.
     topology_version: u64,
+    /// See [`Miss`], which gets these two.
+    pub(in crate::queues) routing_key: Option<Vec<u8>>,
+    pub(super) is_cycle: bool,
 }
 
 /// The queues of one entry.
@@ -81,15 +85,24 @@ impl Stuck {
             obstacles,
             waits_for_bind,
             topology_version,
+            missed,
+            routing_key,
+            is_cycle,
             ..
         } = self.0;
         let cause = obstacles.first().copied().filter(|_| !waits_for_bind);
         let is_unroutable = obstacles.contains(&Obstacle::Unroutable);
         let letter = (source.id, seq);
         let is_unswept = machine.dead_stuck(letter, progress, obstacles, now_ms, store, effects);
-        if let Some(cause) = cause {
+        if let Some(obstacle) = cause {
+            let miss = Miss {
+                obstacle,
+                routing_key,
+                target: missed.first().copied(),
+                is_cycle,
+            };
             let unroutable_in = is_unroutable.then_some(topology_version);
-            (groups.dead_letters.stuck).note(&source, cause, unroutable_in, is_unswept);
+            (groups.dead_letters.stuck).note(&source, miss, unroutable_in, is_unswept);
         }
     }
 }
@@ -145,6 +158,8 @@ impl Attempt {
             passes: Passes::default(),
             waits_for_bind: false,
             topology_version: groups.base.topology.version(),
+            routing_key: None,
+            is_cycle: false,
         }
     }
 
@@ -219,6 +234,17 @@ impl Attempt {
     pub(in crate::queues) fn postpone(&mut self, obstacle: Obstacle, queues: &[QueueId]) {
         self.obstacles.push(obstacle);
         self.missed.extend(queues);
+    }
+
+    /// Notes that the message is dropped, because `routing_key` leads it to no queue.
+    pub(in crate::queues) fn note_drop(&self, groups: &Queues, routing_key: &[u8]) {
+        let miss = Miss {
+            obstacle: Obstacle::Unroutable,
+            routing_key: Some(routing_key.to_vec()),
+            target: None,
+            is_cycle: self.is_cycle,
+        };
+        groups.dead_letters.dropped.note(self.source.id, miss);
     }
 
     /// Whether the message stays in its source.

@@ -16,6 +16,7 @@ use leveret_replication::session::{GroupSession, Refused};
 use parking_lot::Mutex;
 
 use super::attempt::{Attempt, OnRefusal, Target};
+use super::cause::Miss;
 use super::pacer::Charge;
 use crate::Queues;
 
@@ -131,20 +132,23 @@ impl InFlight {
         for (group, letter) in stalled {
             *letter.share.lock() = Default::default();
             if let Some((attempt, _)) = letter.state.lock().as_ref() {
-                sources.insert(attempt.source.id, (Arc::clone(&attempt.source), group));
+                let miss = Miss {
+                    obstacle: Obstacle::Unavailable(group),
+                    routing_key: attempt.routing_key.clone(),
+                    target: None,
+                    is_cycle: false,
+                };
+                sources.insert(attempt.source.id, (Arc::clone(&attempt.source), miss));
             }
         }
-        for (source, group) in sources.into_values() {
+        for (source, miss) in sources.into_values() {
             if let Some(own) = queues.group_handle(source.group) {
                 let now_ms = queues.base.now_ms();
                 own.change(now_ms, |machine, effects| {
                     machine.mark_in_flight(source.id, now_ms, &**queues.base.bodies(), effects);
                 });
             }
-            queues
-                .dead_letters
-                .stuck
-                .note(&source, Obstacle::Unavailable(group), None, false);
+            queues.dead_letters.stuck.note(&source, miss, None, false);
         }
     }
 }

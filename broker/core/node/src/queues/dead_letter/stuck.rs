@@ -12,6 +12,7 @@ use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::cause::{Miss, Misses, exchange_of};
 use crate::Queues;
 use crate::base::topology::changes::Changed;
 
@@ -32,7 +33,7 @@ pub(crate) struct StuckQueues {
     wakeup: Notify,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Source {
     group: GroupId,
     /// The latest obstacle, and when it was met.
@@ -43,6 +44,8 @@ struct Source {
     unroutable_in: Option<u64>,
     /// An earlier leader or process has found letters unroutable, by routes that are unknown here.
     is_unswept: bool,
+    /// The misses since letters could last leave.
+    misses: Misses,
 }
 
 /// The lines that the node has logged in the current [`LOG_INTERVAL`].
@@ -108,13 +111,16 @@ impl StuckQueues {
             });
         }
         let sources = self.queues.lock().clone();
-        for (id, source) in sources {
-            if !found.contains_key(&id) {
-                found.extend(source.stuck(groups, id).map(|stuck| (id, stuck)));
+        for (id, source) in &sources {
+            if !found.contains_key(id) {
+                found.extend(source.stuck(groups, *id).map(|stuck| (*id, stuck)));
             }
         }
+        let unknown = Misses::default();
         let report = |(id, (messages, cause))| {
-            let cause = describe(groups, &*info(groups, id)?, cause);
+            let topology = groups.base.topology();
+            let misses = sources.get(&id).map_or(&unknown, |source| &source.misses);
+            let cause = misses.describe(&topology, topology.queue_by_id(id)?, cause);
             Some((id, StuckReport { messages, cause }))
         };
         found.into_iter().filter_map(report).collect()
@@ -126,10 +132,11 @@ impl StuckQueues {
     pub(super) fn note(
         &self,
         queue: &QueueInfo,
-        obstacle: Obstacle,
+        miss: Miss,
         unroutable_in: Option<u64>,
         is_unswept: bool,
     ) {
+        let obstacle = miss.obstacle;
         let now = leveret_host::now();
         let mut queues = self.queues.lock();
         let mut has_work = is_unswept;
@@ -142,12 +149,14 @@ impl StuckQueues {
                 warn_at: now + LOG_AFTER,
                 unroutable_in: None,
                 is_unswept,
+                misses: Misses::default(),
             }
         });
         source.group = queue.group;
         source.obstacle = obstacle;
         source.met_at = now;
         source.is_unswept |= is_unswept;
+        source.misses.add(miss);
         if let Some(version) = unroutable_in
             && source.unroutable_in.is_none_or(|known| version < known)
         {
@@ -158,6 +167,12 @@ impl StuckQueues {
         if has_work {
             self.wakeup.notify_one();
         }
+    }
+
+    /// Forgets the routing keys of a queue's letters, some of which may leave. The retries of the
+    /// others name theirs again.
+    pub(crate) fn forget_keys(&self, id: QueueId) {
+        self.change(id, |source| source.misses = Misses::default());
     }
 
     fn change<R>(&self, id: QueueId, change: impl FnOnce(&mut Source) -> R) -> Option<R> {
@@ -206,7 +221,7 @@ impl StuckQueues {
     fn serve(&self, groups: &Queues, id: QueueId, log: &mut LogBudget) {
         let version = groups.base.topology.version();
         let taken = self.change(id, |source| {
-            let before = *source;
+            let before = source.clone();
             source.is_unswept = false;
             source.unroutable_in = before.unroutable_in.map(|known| known.max(version));
             before
@@ -224,6 +239,7 @@ impl StuckQueues {
         if (source.is_unswept || source.unroutable_in.is_some_and(has_changed))
             && !lacks_all_routes(groups, &queue)
         {
+            self.forget_keys(id);
             let now_ms = groups.base.now_ms();
             group.change(now_ms, |machine, effects| {
                 machine.routes_changed(id, now_ms, &**groups.base.bodies(), effects);
@@ -231,7 +247,7 @@ impl StuckQueues {
         }
         if leveret_host::now() >= source.warn_at {
             let dropped = group.with_machine(|machine| machine.take_dropped_letters(id));
-            self.log(groups, &queue, source, dropped.unwrap_or(0), log);
+            self.log(groups, &queue, &source, dropped.unwrap_or(0), log);
         }
     }
 
@@ -240,7 +256,7 @@ impl StuckQueues {
         &self,
         groups: &Queues,
         queue: &QueueInfo,
-        source: Source,
+        source: &Source,
         dropped: u64,
         budget: &mut LogBudget,
     ) {
@@ -258,11 +274,8 @@ impl StuckQueues {
         self.change(id, |source| {
             source.warn_at = leveret_host::now() + LOG_INTERVAL
         });
-        let cause = describe(
-            groups,
-            queue,
-            stuck.map_or(source.obstacle, |(_, cause)| cause),
-        );
+        let obstacle = stuck.map_or(source.obstacle, |(_, cause)| cause);
+        let cause = (source.misses).describe(&groups.base.topology(), queue, obstacle);
         if dropped > 0 && budget.take() {
             tracing::error!(
                 vhost = queue.vhost.as_str(),
@@ -284,11 +297,6 @@ impl StuckQueues {
             );
         }
     }
-}
-
-/// The exchange that routes the queue's letters.
-fn exchange_of(queue: &QueueInfo) -> Option<&str> {
-    (queue.delayed_exchange()).or(queue.settings.dead_letter_exchange.as_deref())
 }
 
 /// Whether no letter of the queue can have a route, so that a retry need not read them.
@@ -320,35 +328,4 @@ fn may_have_new_routes(groups: &Queues, queue: &QueueInfo, from: u64, to: u64) -
     let changes = groups.base.topology.route_changes();
     let known = changes.between(from, to);
     known.is_none_or(|mut changes| changes.any(is_on_route))
-}
-
-fn describe(groups: &Queues, source: &QueueInfo, obstacle: Obstacle) -> String {
-    match obstacle {
-        Obstacle::Unroutable if source.passes_messages_on() => {
-            let text = "no route to a queue that can take them";
-            match groups.base.topology().limited_author(source) {
-                Some(user) => format!(
-                    "{text}, or the topic permissions of user '{}' refuse their keys",
-                    user.escape_debug()
-                ),
-                None => text.to_owned(),
-            }
-        }
-        Obstacle::Unroutable if source.settings.has_default_delivery_limit => {
-            "they exceed the default delivery limit, and the queue has no dead-letter exchange"
-                .to_owned()
-        }
-        Obstacle::Unroutable => "the queue has no dead-letter exchange".to_owned(),
-        Obstacle::OverBudget => "routing them takes too much work".to_owned(),
-        Obstacle::Refused(id) => match info(groups, id) {
-            Some(target) => format!(
-                "queue '{}' refuses them",
-                target.name.as_str().escape_debug()
-            ),
-            None => "a queue refused them".to_owned(),
-        },
-        Obstacle::Unavailable(group) => format!("a target queue in group {group} is unavailable"),
-        Obstacle::Various => "many different queues refuse them or are unavailable".to_owned(),
-        Obstacle::Node => "the node lacks disk space or current metadata".to_owned(),
-    }
 }

@@ -163,6 +163,13 @@ impl QueueReports {
         self.queues.dead_letters().stuck.reports(&self.queues)
     }
 
+    /// The queues of this node that have dropped a dead letter or a due message within `window`,
+    /// because it had no route. Each has the number of such messages and the cause.
+    pub fn dropped_letters(&self, window: std::time::Duration) -> Vec<(QueueId, (u64, String))> {
+        let dropped = &self.queues.dead_letters().dropped;
+        dropped.within(window, &self.base.topology())
+    }
+
     /// Like [`Self::stuck_reports`], for all queues of the cluster. Blocks, so runtime threads
     /// must not call it.
     pub fn stuck_reports_everywhere(&self) -> BTreeMap<QueueId, StuckReport> {

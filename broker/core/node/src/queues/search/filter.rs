@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use leveret_amqp_codec::field_table::{FieldRef, TableRef};
+use leveret_amqp_codec::PropertiesRef;
+use leveret_amqp_codec::field_table::TableRef;
 use leveret_amqp_codec::properties::Property;
-use leveret_amqp_codec::{FieldValue, PropertiesRef};
 use leveret_queue::{Message, Obstacle, Seq};
 use leveret_topology::Refusal;
+use leveret_trace::pattern::Pattern;
 use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
@@ -285,71 +286,5 @@ impl<'a> Death<'a> {
 
     pub fn count(self) -> Option<i64> {
         self.0.get(b"count")?.value().ok()?.as_integer()
-    }
-}
-
-/// The literal parts of a text in which `*` stands for any bytes, and `\*` for a star.
-struct Pattern(Vec<String>);
-
-impl Pattern {
-    fn new(text: &str) -> Pattern {
-        let mut parts: Vec<String> = Vec::new();
-        for part in text.split('*') {
-            match parts.last_mut().filter(|last| last.ends_with('\\')) {
-                Some(last) => {
-                    last.pop();
-                    last.extend(["*", part]);
-                }
-                None => parts.push(part.to_owned()),
-            }
-        }
-        Pattern(parts)
-    }
-
-    fn matches(&self, text: &[u8]) -> bool {
-        let [first, middle @ .., last] = &self.0[..] else {
-            return self.0.iter().all(|whole| whole.as_bytes() == text);
-        };
-        let inner = text
-            .strip_prefix(first.as_bytes())
-            .and_then(|rest| rest.strip_suffix(last.as_bytes()));
-        let rest = inner.and_then(|inner| {
-            middle.iter().try_fold(inner, |rest, part| {
-                rest.get(memmem::find(rest, part.as_bytes())? + part.len()..)
-            })
-        });
-        rest.is_some()
-    }
-
-    /// Matches a header by its text, and an array or a table by any value in it.
-    fn matches_field(&self, field: FieldRef<'_>) -> bool {
-        match field.as_longstr() {
-            Some(text) => self.matches(text),
-            None => field.value().is_ok_and(|value| self.matches_value(&value)),
-        }
-    }
-
-    fn matches_value(&self, value: &FieldValue) -> bool {
-        let text = match value {
-            FieldValue::LongStr(bytes) | FieldValue::Binary(bytes) => return self.matches(bytes),
-            FieldValue::Array(all) if !all.is_empty() => {
-                return all.iter().any(|element| self.matches_value(element));
-            }
-            FieldValue::Table(all) if !all.is_empty() => {
-                return all.iter().any(|(_, element)| self.matches_value(element));
-            }
-            FieldValue::Bool(flag) => flag.to_string(),
-            FieldValue::Float(number) => number.to_string(),
-            FieldValue::Double(number) => number.to_string(),
-            FieldValue::Timestamp(seconds) => seconds.to_string(),
-            FieldValue::Decimal { scale, value } => {
-                (f64::from(*value) / 10_f64.powi((*scale).into())).to_string()
-            }
-            other => other
-                .as_integer()
-                .map(|number| number.to_string())
-                .unwrap_or_default(),
-        };
-        self.matches(text.as_bytes())
     }
 }

@@ -216,6 +216,9 @@ impl Finder {
                 is_done
             }
         };
+        if !picks.is_empty() {
+            self.queues.dead_letters().stuck.forget_keys(queue.id);
+        }
         is_done.then(|| Ok(Page::default()))
     }
 }

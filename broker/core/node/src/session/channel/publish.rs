@@ -236,7 +236,7 @@ impl SessionChannel {
             self.tap_publish(client, &route, &message, &[]);
         }
         if let Some(calls) = &mut client.calls {
-            calls.published(&message, &route, self.tx.is_some());
+            calls.published(&message, &route, self.uncommitted_calls());
         }
         self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
         let enqueue = || self.enqueue_routed(client, &route, checks, &message, mode, out);
@@ -337,8 +337,8 @@ impl SessionChannel {
         }
         if let Some(calls) = &mut client.calls {
             match token {
-                Some(_) => calls.replied_directly(&message, taken > 0),
-                None => calls.published(&message, &route, self.tx.is_some()),
+                Some(_) => calls.replied_directly(&message, taken > 0, self.uncommitted_calls()),
+                None => calls.published(&message, &route, self.uncommitted_calls()),
             }
         }
         self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
@@ -520,6 +520,9 @@ impl SessionChannel {
             let bytes_max = client.parts.queues.transaction_bytes_max();
             tx.note_key(client, message.exchange, message.routing_key);
             tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
+            if queues.is_empty() {
+                tx.note_unroutable_key(message.routing_key);
+            }
             if mandatory && history::is_only_target(client, queues) {
                 tx.return_latest();
             }
@@ -532,6 +535,7 @@ impl SessionChannel {
         let mark = self.next_mark(client, mode);
         if queues.is_empty() {
             client.stats.counts.unroutable(mandatory);
+            (self.flow).note_unroutable_key(message.routing_key, client.now_ms);
             let first = self.flow.unroutable(mandatory);
             self.schedule_stats(client, first);
             if mandatory {

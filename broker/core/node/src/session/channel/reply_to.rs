@@ -324,7 +324,7 @@ impl SessionChannel {
             ),
         };
         if let Some(calls) = &mut client.calls {
-            calls.replied_directly(message, taken == Taken::Yes);
+            calls.replied_directly(message, taken == Taken::Yes, self.uncommitted_calls());
         }
         if taken == Taken::Yes {
             client.stats.counts.messages_routed += 1;

@@ -10,7 +10,7 @@ use leveret_amqp_codec::{BasicProperties, FieldTable, PropertiesRef};
 use leveret_amqp10_codec::hidden_keys;
 use leveret_queue::{ConsumerSlot, Message, NewMessage, Seq, Settle};
 use leveret_topology::QueueInfo;
-use leveret_trace::event::{Client, EventKind, Ids, QUEUES_MAX};
+use leveret_trace::event::{Client, EventKind, QUEUES_MAX};
 use leveret_trace::firehose::{self, Content, EXCHANGE, Origin};
 
 use super::SessionChannel;
@@ -155,7 +155,7 @@ impl SessionChannel {
             bytes: message.body.iter().map(|part| part.len()).sum(),
             transaction: self.tx.is_some(),
         };
-        let ids = Ids::of(&PropertiesRef::new(message.properties));
+        let ids = client.base.tracing().ids_of(message.properties);
         client.base.tracing().record(client.now_ms, ids, what);
     }
 }
@@ -221,7 +221,7 @@ pub(super) fn firehose_delivery(
 }
 
 fn record_delivery(client: &mut ClientSession, channel: u16, sent: &SentMessage<'_>) {
-    let ids = Ids::of(&PropertiesRef::new(sent.properties));
+    let ids = client.base.tracing().ids_of(sent.properties);
     let what = EventKind::Delivered {
         client: traced_client(client, channel),
         consumer_tag: sent.tag.map(text),

@@ -18,6 +18,7 @@ use super::settle::{Settlement, Unacked, count_ack, unknown_tag};
 use super::{SessionChannel, tap};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::transaction::MessageAt;
+use crate::session::diagnostics::calls::UncommittedCalls;
 use crate::session::login::permissions::UsedKeys;
 use crate::session::{ClientSession, Encoder, Fault, Held};
 use crate::{Committed, DuplicateChecks, Route, Transaction};
@@ -85,6 +86,7 @@ pub struct Tx {
     keys: UsedKeys,
     /// The publishes, which the statistics count at the commit.
     runs: Vec<PublishRun>,
+    calls: UncommittedCalls,
     /// The transaction settles a delivery that the consumer timeout has taken back.
     pub(super) has_lost_delivery: bool,
 }
@@ -96,6 +98,8 @@ struct PublishRun {
     route: Route,
     mandatory: bool,
     count: u64,
+    /// The routing keys of its first unroutable publishes.
+    unroutable_keys: Vec<Box<[u8]>>,
 }
 
 impl Tx {
@@ -118,8 +122,24 @@ impl Tx {
                     route: Arc::clone(route),
                     mandatory,
                     count: 1,
+                    unroutable_keys: Vec::new(),
                 });
             }
+        }
+    }
+
+    /// Records the routing key of the last publish, which was unroutable.
+    pub(super) fn note_unroutable_key(&mut self, key: &[u8]) {
+        const KEYS_MAX: usize = 8;
+        if let Some(PublishRun {
+            unroutable_keys: keys,
+            ..
+        }) = self.runs.last_mut()
+            && keys.len() < KEYS_MAX
+            && keys.iter().all(|known| **known != *key)
+        {
+            self.other_bytes += size_of::<Box<[u8]>>() + key.len();
+            keys.push(key.into());
         }
     }
 
@@ -371,6 +391,11 @@ impl SessionChannel {
         }
     }
 
+    /// The place for the steps of calls that wait for a commit; `None` outside a transaction.
+    pub(super) fn uncommitted_calls(&mut self) -> Option<&mut UncommittedCalls> {
+        self.tx.as_mut().map(|tx| &mut tx.calls)
+    }
+
     /// Commits the transaction, and starts the next.
     pub fn tx_commit(
         &mut self,
@@ -383,6 +408,9 @@ impl SessionChannel {
         if !client.request.asked.was_asked(Question::Commit) {
             client.check_again(&tx.keys)?;
             tx.choose_returns(client);
+            if let Some(calls) = &mut client.calls {
+                calls.commit(std::mem::take(&mut tx.calls));
+            }
         }
         let now_ms = client.now_ms;
         let committed = client.ask(Question::Commit, |parts, reply| {
@@ -453,6 +481,9 @@ impl SessionChannel {
                 if run.route.is_empty() {
                     self.flow.unroutable(run.mandatory);
                 }
+            }
+            for key in &run.unroutable_keys {
+                self.flow.note_unroutable_key(key, client.now_ms);
             }
         }
         self.schedule_stats(client, first);

@@ -26,6 +26,17 @@ impl std::fmt::Debug for CallTap {
     }
 }
 
+/// The steps of calls in an open transaction, whose size limit bounds them. The view gets them at
+/// the commit, so it shows none that was rolled back.
+#[derive(Default)]
+pub(in crate::session) struct UncommittedCalls(Vec<Observation>);
+
+impl std::fmt::Debug for UncommittedCalls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "UncommittedCalls({})", self.0.len())
+    }
+}
+
 impl ClientSession {
     /// Links an open connection to the current view of its virtual host, if there is one.
     #[cold]
@@ -75,12 +86,12 @@ impl CallTap {
         &mut self,
         message: &NewMessage<'_>,
         queues: &[Arc<QueueInfo>],
-        is_in_transaction: bool,
+        uncommitted: Option<&mut UncommittedCalls>,
     ) {
         self.observe_publish(
             message,
             destination(queues, message.routing_key),
-            is_in_transaction,
+            uncommitted,
         );
     }
 
@@ -90,13 +101,22 @@ impl CallTap {
         &mut self,
         message: &NewMessage<'_>,
         is_taken: bool,
+        uncommitted: Option<&mut UncommittedCalls>,
     ) {
         let destination = if is_taken {
             Destination::Unknown("amq.rabbitmq.reply-to")
         } else {
             Destination::Nowhere
         };
-        self.observe_publish(message, destination, false);
+        self.observe_publish(message, destination, uncommitted);
+    }
+
+    /// Observes a transaction's publishes before they are enqueued.
+    #[cold]
+    pub(in crate::session) fn commit(&mut self, calls: UncommittedCalls) {
+        for observation in calls.0 {
+            self.record(Some(observation));
+        }
     }
 
     #[cold]
@@ -128,7 +148,7 @@ impl CallTap {
         &mut self,
         message: &NewMessage<'_>,
         destination: Destination<'_>,
-        may_roll_back: bool,
+        uncommitted: Option<&mut UncommittedCalls>,
     ) {
         let message = Message {
             exchange: message.exchange,
@@ -137,12 +157,13 @@ impl CallTap {
             // A client's message has one part.
             body: message.body.first().copied().unwrap_or_default(),
         };
-        self.record(Observation::of_publish(
-            message,
-            destination,
-            may_roll_back,
-            &self.client,
-        ));
+        let may_roll_back = uncommitted.is_some();
+        let observation =
+            Observation::of_publish(message, destination, may_roll_back, &self.client);
+        match uncommitted {
+            Some(calls) => calls.0.extend(observation),
+            None => self.record(observation),
+        }
     }
 
     fn record(&mut self, observation: Option<Observation>) {
