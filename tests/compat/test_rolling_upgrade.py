@@ -333,7 +333,7 @@ def test_page_works_beside_the_previous_release(old, new, tmp_path, closing, chr
         for view in ("connections", "channels", "exchanges", "events", *(f"logs/{name_of(node)}" for node in cluster.nodes), "cluster"):
             page.open(view)
             expect(page.tab.locator("#outdated")).to_be_hidden()
-        expect(page.row(name_of(cluster.nodes[1])).first).to_contain_text(PREVIOUS.name)
+        expect(page.row(PREVIOUS.name)).to_contain_text([name_of(node) for node in cluster.nodes[1:]])
         assert page.problems == []
 
 

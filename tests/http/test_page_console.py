@@ -83,7 +83,7 @@ def test_other_nodes_logs_and_the_death_of_the_own_node(chromium, pytestconfig, 
             page.log_in()
             page.ready("cluster")
             assert tab.url == f"http://127.0.0.1:{cluster.apis[2].port}/#/cluster"
-            page.open(f"logs/{q(name_of(own))}")
+            tab.goto(tab.url.replace("#/cluster", f"#/logs/{q(name_of(own))}"))
             expect(banner).to_contain_text("read its log on its host")
             expect(banner.get_by_role("link")).to_have_text([name_of(second)])
         refusal = cluster.apis[2].get(f"/nodes/{q(name_of(own))}/log").refusal

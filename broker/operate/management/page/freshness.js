@@ -7,6 +7,7 @@ import { duration } from "./format.js";
  * @typedef {object} NodeInfo
  * @property {string} name
  * @property {boolean} [running]
+ * @property {boolean} [silent] It does not answer, and may still run.
  * @property {boolean} [being_in_minority]
  * @property {{protocol: string, ip_address: string, port: number}[]} [listeners]
  * @property {{port: string, path: string}[]} [contexts]
@@ -32,8 +33,10 @@ let updatedAt = null;
 let failure = null;
 let ownName = "";
 let isInMinority = false;
-/** @type {Map<string, string>} The address of the page of each other node that may run. A minority cannot tell which do. */
+/** @type {Map<string, string>} The address of each other node's page. It stays known while the node is down. */
 let pages = new Map();
+/** @type {string[]} The nodes that are known to have exited. */
+let exited = [];
 
 /** @param {string} host */
 const isLoopback = (host) => /^(localhost$|127\.|\[?::1\]?$)/.test(host);
@@ -61,8 +64,9 @@ function pageOf(node, nodes) {
 /** @param {NodeInfo[]} nodes */
 export function learnNodes(nodes) {
   isInMinority = nodes.some((node) => node.name === ownName && node.being_in_minority);
+  exited = nodes.filter((node) => !node.running && !node.silent).map((node) => node.name);
   pages = new Map(nodes.flatMap((node) => {
-    const page = node.name !== ownName && (node.running !== false || isInMinority) && (pageOf(node, nodes) ?? pages.get(node.name));
+    const page = node.name !== ownName && (pageOf(node, nodes) ?? pages.get(node.name));
     return page ? [[node.name, page]] : [];
   }));
 }
@@ -86,8 +90,9 @@ function draw() {
   tell(byId("updated"), time && `Updated ${time}`);
   // Another node would refuse the request too.
   const isRefusal = String(failure?.status).startsWith("4");
-  fill(links, (text || isCutOff()) && !isRefusal && pages.size > 0 &&
-    ["Open this view on", [...pages].map(([name, page]) => h("a", { href: page + location.hash }, name))]);
+  const offered = [...pages].filter(([name]) => !exited.includes(name) && !text.includes(`${name} does not answer`));
+  fill(links, (text || isCutOff()) && !isRefusal && offered.length > 0 &&
+    ["Open this view on", offered.map(([name, page]) => h("a", { href: page + location.hash }, name))]);
 }
 
 /** Whether the node has stopped answering. */
