@@ -151,6 +151,18 @@ impl<'a> Routing<'a> {
             self.is_stable = false;
             let current = |queue: &Arc<QueueInfo>| topology.queue_by_id(queue.id).cloned();
             self.queues = self.queues.iter().filter_map(current).collect();
+            if self.queues.is_empty() {
+                // A binding may have replaced another, and the walk would then have missed both.
+                let publication = self.message.publication;
+                *self = Routing {
+                    is_stable: false,
+                    sender: self.sender,
+                    author: self.author,
+                    message: std::mem::replace(&mut self.message, Message::new(publication)),
+                    ..Routing::new(self.vhost, self.itinerary.first, publication)
+                };
+                return Err(Interruption::Paused);
+            }
         }
         vhost.finish_rules(&self.queues, &mut self.rules);
         Ok(())

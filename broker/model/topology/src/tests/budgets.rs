@@ -113,6 +113,25 @@ fn selectors(count: usize) -> State {
 }
 
 #[test]
+fn replacing_a_binding_during_a_pause_makes_no_message_unroutable() {
+    let long = text(&("a".repeat(100_000) + "z"));
+    for replacement in ["%z", "%az", "a%", "aa%", "_%", "%"] {
+        let mut state = state_with("x-jms-topic", 2);
+        add(&mut state, bind_like("q0", "%a_z%"));
+        (0..100).for_each(|n| add(&mut state, bind_like("q1", &format!("%order-{n};%"))));
+        let mut is_replaced = false;
+        let routed = route_in_slices(&mut state, &[], &long, |state| {
+            if !std::mem::replace(&mut is_replaced, true) {
+                add(state, bind_like("q0", replacement));
+                add(state, Command::Unbind(bind_like("q0", "%a_z%")));
+            }
+        });
+        assert!(is_replaced);
+        assert_eq!(routed.queues.unwrap(), ["q0"], "{replacement}");
+    }
+}
+
+#[test]
 fn selectors_share_one_budget() {
     let mut state = selectors(3000);
     let long = text(&("a".repeat(100_000) + "order-999;"));
