@@ -167,6 +167,7 @@ fn add_held_back(node: &Node, which: QueueSelection<'_>, all: &mut ReportsByQueu
         QueueSelection::Led => queues.stuck_reports(),
         // A durable queue keeps its stuck letters when it loses its dead-letter exchange.
         QueueSelection::One(queue) if !queue.durable && !queue.passes_messages_on() => return,
+        QueueSelection::One(queue) => queues.stuck_report_of(queue.id),
         _ => queues.stuck_reports_everywhere(),
     };
     add(all, stuck, |report| &mut report.stuck);

@@ -99,18 +99,29 @@ impl Source {
 
 impl StuckQueues {
     /// The stuck dead letters and due messages of each queue that this node serves and that has any.
-    pub(crate) fn reports(&self, groups: &Queues) -> BTreeMap<QueueId, StuckReport> {
+    pub(crate) fn reports(
+        &self,
+        groups: &Queues,
+        only: Option<QueueId>,
+    ) -> BTreeMap<QueueId, StuckReport> {
         let mut found = BTreeMap::new();
-        for group in groups.group_handles() {
-            group.with_machine(|machine| {
-                for queue in machine.stuck_queues() {
-                    // A letter also meets this obstacle during a bind, which is no cause for a report.
-                    let cause = main_cause(&queue).filter(|cause| *cause != Obstacle::Node);
-                    found.extend(cause.map(|cause| (queue.id(), (queue.dead_letters(), cause))));
-                }
-            });
-        }
-        let sources = self.queues.lock().clone();
+        let mut add = |queue: QueueRef<'_>| {
+            // A letter also meets this obstacle during a bind, which is no cause for a report.
+            let cause = main_cause(&queue).filter(|cause| *cause != Obstacle::Node);
+            found.extend(cause.map(|cause| (queue.id(), (queue.dead_letters(), cause))));
+        };
+        let sources = if let Some(id) = only {
+            if let Some(group) = info(groups, id).and_then(|queue| groups.group_handle(queue.group))
+            {
+                group.with_machine(|machine| machine.queue(id).map(&mut add));
+            }
+            BTreeMap::from_iter(self.change(id, |source| (id, source.clone())))
+        } else {
+            for group in groups.group_handles() {
+                group.with_machine(|machine| machine.stuck_queues().for_each(&mut add));
+            }
+            self.queues.lock().clone()
+        };
         for (id, source) in &sources {
             if !found.contains_key(id) {
                 found.extend(source.stuck(groups, *id).map(|stuck| (*id, stuck)));

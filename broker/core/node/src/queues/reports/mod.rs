@@ -160,7 +160,16 @@ impl QueueReports {
 
     /// The stuck dead letters and due messages of each queue that this node serves and that has any.
     pub fn stuck_reports(&self) -> BTreeMap<QueueId, StuckReport> {
-        self.queues.dead_letters().stuck.reports(&self.queues)
+        self.queues.dead_letters().stuck.reports(&self.queues, None)
+    }
+
+    /// Like [`Self::stuck_reports_everywhere`], but the cost of one queue's report does not depend
+    /// on the others. A node of release 0.7.0 can only list them all.
+    pub fn stuck_report_of(&self, queue: QueueId) -> BTreeMap<QueueId, StuckReport> {
+        if self.queues.nodes().form() == crate::query::Form::Version10 {
+            return self.stuck_reports_everywhere();
+        }
+        self.ask_all(&peers::StuckIn(queue)).concat()
     }
 
     /// The queues of this node that have dropped a dead letter or a due message within `window`,

@@ -54,6 +54,13 @@ crate::queries! {
         Some(reports.stuck_reports())
     }
 
+    /// The same for one queue.
+    pub(crate) struct StuckIn(pub QueueId);
+    fn answer(&self, reports: &QueueReports) -> Option<BTreeMap<QueueId, StuckReport>> {
+        let queues = &reports.queues;
+        Some(queues.dead_letters().stuck.reports(queues, Some(self.0)))
+    }
+
     /// The age of the oldest message of each queue, or of one.
     pub(crate) struct OldestAges(pub Option<QueueId>);
     fn answer(&self, reports: &QueueReports) -> Option<Vec<(QueueId, u64)>> {

@@ -61,7 +61,7 @@ pub const HANDLERS: &[Handler] = handlers! {
     EndQuery, |node| &node.queue_reports => [
         reports::Views, reports::View, reports::Length, reports::ReplicaLengths, reports::Retries,
         reports::Stuck, reports::OldestAges, reports::NotableKeys, reports::ProblemKeys,
-        reports::Deduplication,
+        reports::Deduplication, reports::StuckIn,
     ];
     EndQuery, |node| &node.queues => [StalledParts];
     EndQuery, |node| &node.scrubber => [DamageReports];
