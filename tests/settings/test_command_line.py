@@ -124,6 +124,12 @@ def test_similar_word_is_not_taken_for_a_command_that_destroys(binary, tmp_path)
         assert errors and not any(map(harmful.search, tips)), (line, tips)
 
 
+def test_stop_with_a_word_that_is_no_file_stops_nothing(binary, tmp_path):
+    for word in ("help", "app"):
+        done = subprocess.run([binary, "ctl", "stop", word], capture_output=True, text=True, cwd=tmp_path, timeout=60, check=False)
+        assert done.returncode == 65 and "is no pid file" in done.stderr
+
+
 def test_help_names_what_a_command_removes_or_opens(run):
     for verb, harm in {
         "remove_classic_queue_mirroring_from_policies": "can lose replicas",

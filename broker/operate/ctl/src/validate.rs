@@ -54,6 +54,18 @@ pub(crate) fn pid_or_file(request: &Request) -> Result<(), Failure> {
     }
 }
 
+/// Refuses a word that is no path, so that `stop help` and `stop app` do not stop the node.
+pub(crate) fn pid_file(request: &Request) -> Result<(), Failure> {
+    match request.arg(0) {
+        Some(word) if !word.contains(['/', '.']) && !std::path::Path::new(word).exists() => {
+            bad_argument(&format!(
+                "{word:?} is no pid file. The node was not stopped"
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(crate) fn port(request: &Request) -> Result<(), Failure> {
     match request.arg(0).map(str::parse::<u16>) {
         Some(Ok(1..)) => Ok(()),

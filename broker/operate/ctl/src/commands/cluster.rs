@@ -27,6 +27,7 @@ pub(super) const NODE: &[Command] = &[
         .usage("[--idempotent] [--dry-run] [<pidfile>]")
         .args(0, 1)
         .switches(&[flag("idempotent"), DRY_RUN])
+        .validate(validate::pid_file)
         .properties(&[SocketOnly, WhileStarting])
         .banner("Stopping and halting node {node} ...")
         .examples(&["--idempotent"]),
