@@ -243,3 +243,15 @@ def test_check_that_passes_prints_one_line(run, managed):
         printed = ctl(managed.server, check, *arguments.get(check, []), code=None)
         assert printed.count("\n") == 1 or "Error" in printed, (check, printed)
     assert ctl(managed.server, "check_port_listener", "1", code=69).startswith("Asking node")
+
+
+def test_url_with_only_a_slash_names_the_default_virtual_host(managed, run):
+    assert "guest" in run("ctl", "list_users", url=managed.server.url(""))
+
+
+def test_refused_import_saves_what_came_from_its_pipe(run, channel, tmp_path):
+    fill(channel, {"source": 3, "target": 0})
+    lines = run("consume", "source", "--json", "--count", 3)
+    error = run("messages", "import", "typo", "-", stdin=lines, code=65, TMPDIR=str(tmp_path))
+    run("messages", "import", "target", re.search(r"saved in (\S+)\. ", error)[1])
+    assert depth(channel, "target") == 3

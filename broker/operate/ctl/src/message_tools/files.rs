@@ -26,9 +26,22 @@ fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
+fn temporary_path() -> io::Result<PathBuf> {
+    Ok(std::env::temp_dir().join(format!("leveret-import-{:x}", getrandom::u64()?)))
+}
+
+/// Saves what has come from a pipe, whose writer may have removed the messages from their queue.
+fn save(mut input: &File) -> io::Result<PathBuf> {
+    let path = temporary_path()?;
+    let mut file = create(&path)?;
+    input.rewind()?;
+    io::copy(&mut input, &mut file)?;
+    file.sync_all().map(|()| path)
+}
+
 /// Creates a file without a name.
 fn temporary() -> io::Result<File> {
-    let path = std::env::temp_dir().join(format!("leveret-import-{:x}", getrandom::u64()?));
+    let path = temporary_path()?;
     let file = create(&path)?;
     std::fs::remove_file(path).map(|()| file)
 }
@@ -56,13 +69,12 @@ fn read_as_utf8(mut file: &File) -> io::Result<impl BufRead> {
 }
 
 /// Opens the input as JSON Lines. The items of a JSON array become lines.
-fn open_lines(path: Option<&Path>) -> io::Result<File> {
-    let file = open_input(path)?;
-    if !array::starts(read_as_utf8(&file)?)? {
-        return Ok(file);
+fn open_lines(file: &File) -> io::Result<File> {
+    if !array::starts(read_as_utf8(file)?)? {
+        return file.try_clone();
     }
     let lines = temporary()?;
-    array::to_lines(read_as_utf8(&file)?, BufWriter::new(&lines), LINE_BYTES_MAX)?;
+    array::to_lines(read_as_utf8(file)?, BufWriter::new(&lines), LINE_BYTES_MAX)?;
     Ok(lines)
 }
 
@@ -71,6 +83,10 @@ fn pace(began: &mut Instant, messages: u64, rate: u64) {
     let time = Duration::from_secs_f64(messages as f64 / rate as f64);
     std::thread::sleep(time.saturating_sub(began.elapsed()));
     *began = Instant::now();
+}
+
+fn with_note(failure: Failure, note: &str) -> Failure {
+    Failure::plain(failure.code, format!("{}\n{note}", failure.text))
 }
 
 fn check_not_interrupted() -> Result {
@@ -146,10 +162,28 @@ impl<'a> Tool<'a> {
     }
 
     pub(super) fn import(&mut self) -> Result {
-        let file = open_lines(self.path()).map_err(|it| self.file_error(exit::DATA_ERROR, &it))?;
-        let with_note = |failure: Failure, note: &str| {
-            Failure::plain(failure.code, format!("{}\n{note}", failure.text))
-        };
+        let input =
+            open_input(self.path()).map_err(|error| self.file_error(exit::DATA_ERROR, &error))?;
+        let is_only_copy = !self.path().is_some_and(Path::is_file)
+            && !self.matches.get_flag("dry-run")
+            && input.metadata().is_ok_and(|file| file.len() > 0);
+        match self.import_from(&input) {
+            Err(failure) if is_only_copy && failure.code != exit::OK => {
+                let note = match save(&input) {
+                    Ok(path) => format!(
+                        "The input is saved in {}. Import that file, or delete it.",
+                        path.display()
+                    ),
+                    Err(error) => format!("The input could not be saved, and is lost: {error}"),
+                };
+                Err(with_note(failure, &note))
+            }
+            result => result,
+        }
+    }
+
+    fn import_from(&mut self, input: &File) -> Result {
+        let file = open_lines(input).map_err(|error| self.file_error(exit::DATA_ERROR, &error))?;
         let mut next_line = self.count("from-line").unwrap_or(1);
         let total = self
             .send_lines(&file, &mut { next_line }, None)

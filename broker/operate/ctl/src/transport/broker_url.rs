@@ -71,8 +71,9 @@ impl BrokerUrl {
                 };
                 return Ok(self.0.replacen("://", login, 1));
             }
-            let uri = Uri::parse(&self.0)?;
-            let ports = ports_over_amqp(&uri, &self.vhost().unwrap_or_else(|| VHOST.to_owned()))?;
+            let mut uri = Uri::parse(&self.0)?;
+            uri.vhost = self.vhost();
+            let ports = ports_over_amqp(&uri)?;
             counterpart(&parts, uri.port, &ports, ["http", "https"])
         };
         found().map_err(|why: String| {
@@ -108,13 +109,13 @@ impl BrokerUrl {
     }
 }
 
-fn ports_over_amqp(uri: &Uri, vhost: &str) -> Result<String, String> {
+fn ports_over_amqp(uri: &Uri) -> Result<String, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| error.to_string())?;
     let ports = runtime.block_on(async {
-        let client = Client::connect(uri, vhost, CONNECTION_NAME).await;
+        let client = Client::connect(uri, VHOST, CONNECTION_NAME).await;
         let client = client.map_err(|closed| closed.to_string())?;
         let ports = client.known_hosts().to_string_lossy().into_owned();
         // The ports are known, so a failed close changes nothing.
