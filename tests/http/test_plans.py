@@ -246,3 +246,13 @@ def test_move_between_groups_on_the_same_nodes_is_no_move(three, name):
     plan = plan_of(api, "PUT", f"/policies/%2F/{name}", {"pattern": f"^{re.escape(name)}$", "definition": {"ha-mode": "exactly", "ha-params": 2}})
     assert "moves 0" in said(plan) and "two replicas gets three" in said(plan)
     api.delete(f"/queues/%2F/{name}")
+
+
+def test_plan_names_the_messages_that_dead_letters_displace(managed, name):
+    api, host = managed.api, q(name)
+    assert api.put(f"/vhosts/{host}").status == 201
+    declare(api, host, "dead", 3, **{"x-max-length": 3})
+    declare(api, host, "source", 10, **{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+    plan = plan_of(api, "PUT", f"/policies/{host}/short", {"pattern": "^source$", "definition": {"max-length": 1}})
+    assert "the queue dead, whose length limit then removes up to 9 messages" in said(plan)
+    api.delete(f"/vhosts/{host}")

@@ -1,19 +1,26 @@
 //! Finds the dead letters and the unroutable messages that lose their way when a request deletes a
-//! queue, an exchange or a binding.
+//! queue, an exchange or a binding, and the messages that its dead letters displace.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use leveret_stats::plan::{Level, some_of};
+use leveret_stats::plan::{Level, Plan, counted, some_of};
 use leveret_topology::{
-    Destination, ExchangeType, Key, Name, NoAttributes, Publication, Topology, VHost,
+    Destination, ExchangeType, Key, Name, NoAttributes, Overflow, Publication, Topology, VHost,
 };
 use parking_lot::RwLockReadGuard;
 
 use super::draft::Record;
+use crate::{QueueCensus, QueueReports};
 
-/// The number of ways from an exchange into a queue, for one routing key if that is given. `None`
+/// The queue at the end of each way from an exchange, for one routing key if that is given. `None`
 /// if the exchange does not exist.
-fn ways(topology: &Topology, vhost: &Name, exchange: &Name, key: Option<&Key>) -> Option<usize> {
+fn targets(
+    topology: &Topology,
+    vhost: &Name,
+    exchange: &Name,
+    key: Option<&Key>,
+) -> Option<Vec<Name>> {
     let info = topology.exchange(vhost, exchange)?;
     if let Some(key) = key.filter(|_| info.kind != ExchangeType::Headers) {
         let message = Publication {
@@ -24,13 +31,11 @@ fn ways(topology: &Topology, vhost: &Name, exchange: &Name, key: Option<&Key>) -
         topology
             .route(vhost, exchange, &message, &mut queues)
             .ok()?;
-        return Some(queues.len());
+        return Some(queues.iter().map(|queue| queue.name.clone()).collect());
     }
-    if info.is_default() {
-        // Each message names its own queue.
-        return Some(usize::MAX);
-    }
-    let (mut seen, mut open, mut count) = (BTreeSet::new(), vec![exchange.clone()], 0);
+    let mut seen = BTreeSet::new();
+    let mut open = vec![exchange.clone()];
+    let mut queues = Vec::new();
     while let Some(name) = open.pop() {
         let Some(info) = topology
             .exchange(vhost, &name)
@@ -41,12 +46,74 @@ fn ways(topology: &Topology, vhost: &Name, exchange: &Name, key: Option<&Key>) -
         open.extend(info.alternate_exchange.clone());
         for binding in topology.vhost(vhost)?.bindings_from(&name) {
             match &binding.id.destination {
-                Destination::Queue(_) => count += 1,
+                Destination::Queue(queue) => queues.push(queue.clone()),
                 Destination::Exchange(next) => open.push(next.clone()),
             }
         }
     }
-    Some(count)
+    Some(queues)
+}
+
+/// The number of [`targets`].
+fn ways(topology: &Topology, vhost: &Name, exchange: &Name, key: Option<&Key>) -> Option<usize> {
+    if key.is_none() && topology.exchange(vhost, exchange)?.is_default() {
+        // Each message names its own queue.
+        return Some(usize::MAX);
+    }
+    Some(targets(topology, vhost, exchange, key)?.len())
+}
+
+/// Names the queues that may drop their own messages to make room for the planned dead letters.
+pub(super) fn name_full_targets(reports: &QueueReports, topology: &Topology, plan: &mut Plan) {
+    let mut by_route = BTreeMap::<_, (u64, u64)>::new();
+    for dropped in plan.drops.iter().filter(|dropped| dropped.dead_lettered) {
+        let source =
+            (dropped.vhost.as_ref()).and_then(|vhost| topology.queue(vhost, &dropped.queue));
+        if let Some(source) = source
+            && let Some(exchange) = &source.settings.dead_letter_exchange
+        {
+            let key = source.settings.dead_letter_routing_key.as_ref();
+            let sum = by_route.entry((&source.vhost, exchange, key)).or_default();
+            *sum = (sum.0 + dropped.messages, sum.1 + dropped.bytes);
+        }
+    }
+    let mut arrivals = BTreeMap::new();
+    for ((vhost, exchange, key), (messages, bytes)) in by_route {
+        let names =
+            BTreeSet::from_iter(targets(topology, vhost, exchange, key).unwrap_or_default());
+        let queues = names.iter().filter_map(|name| topology.queue(vhost, name));
+        for queue in queues.filter(|queue| queue.settings.overflow == Overflow::DropHead) {
+            let sum = arrivals
+                .entry(queue.id)
+                .or_insert((Arc::clone(queue), 0, 0));
+            sum.1 += messages;
+            sum.2 += bytes;
+        }
+    }
+    let census = QueueCensus::among(reports, arrivals.values().map(|(queue, ..)| &**queue));
+    for (queue, messages, bytes) in arrivals.into_values() {
+        let Some(counts) = census.of(&queue) else {
+            continue;
+        };
+        let depth = &counts.view.depth;
+        let all = depth.ready + counts.retrying + messages;
+        let bytes_max = queue.settings.max_length_bytes.unwrap_or(u64::MAX);
+        let dropped = if depth.ready_bytes + bytes > bytes_max {
+            all
+        } else {
+            all.saturating_sub(queue.settings.max_length.unwrap_or(u64::MAX))
+        };
+        if dropped > 0 {
+            plan.harm.count(("displaced", queue.id.0), Some(dropped));
+            let text = format!(
+                "The dead letters can go to the queue {}, whose length limit then removes up to {}, \
+                 oldest first.",
+                queue.name,
+                counted(dropped, "message")
+            );
+            plan.say(Level::Harm, text);
+        }
+    }
 }
 
 /// What the messages that go to an exchange lose.

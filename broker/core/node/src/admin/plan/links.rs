@@ -4,6 +4,7 @@
 use std::fmt;
 
 use leveret_client::amqp::uri::{Uri, VHOST};
+use leveret_client::link::webhook::Webhook;
 use leveret_client::link::{federation, shovel};
 use leveret_stats::plan::{Change, Effect, Level, Plan};
 use leveret_topology::{Actor, Destination, LinkId, Topology};
@@ -110,7 +111,10 @@ fn ends(vhost: &str, component: &str, value: &Value) -> [Option<End>; 2] {
 pub(super) fn route_of(vhost: &str, component: &str, value: &Value) -> String {
     match ends(vhost, component, value) {
         [Some(from), Some(to)] => format!("from {from} to {to}"),
-        [Some(from), None] => format!("from {from}"),
+        [Some(from), None] => match Webhook::of(value) {
+            Ok(Some(webhook)) => format!("from {from} to {}", webhook.shown),
+            _ => format!("from {from}"),
+        },
         [None, _] => String::new(),
     }
 }

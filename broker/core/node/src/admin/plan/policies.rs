@@ -170,6 +170,7 @@ impl PolicyChanges {
         let mut uncounted = BTreeSet::from_iter(uncounted.map(|queue| queue.id));
         let expiring = drops::predict(admin, &census, &limited, &mut uncounted, plan);
         plan.totals.uncounted_queues += uncounted.len();
+        super::dead_letters::name_full_targets(&reports, topology, plan);
         if let Some(mover) = (admin.queue_mover)().filter(|_| !moving.is_empty()) {
             let vhosts = BTreeSet::from_iter(self.vhosts.keys());
             (plan.moves, plan.nodes) = moves::predict(&mover, &census, topology, &vhosts, &moving);
