@@ -224,4 +224,12 @@ def test_only_an_administrator_sets_one(managed, api, vhost, name, webhook):
     assert_refused()
     assert "only an administrator" in put(user, vhost, f"amqp:///{vhost}", dest_queue="to").refusal[2]
     assert api.get(f"/parameters/shovel/{vhost}/s").json["value"] == value
+
+    secret = webhook.url.replace("//", "//user:SECRET@") + "/SECRET?key=SECRET"
+    plan = api.put(f"/dry-run/parameters/shovel/{vhost}/other", {"value": parameter(vhost, secret)})
+    assert f"to {webhook.url}" in json.dumps(plan.json)
+    assert put(api, vhost, secret).status == 204
+    shown = [user.get(path).json for path in ("/parameters", f"/parameters/shovel/{vhost}/s", f"/shovels/vhost/{vhost}/s")]
+    assert all(webhook.url in json.dumps(item) for item in shown)
+    assert "SECRET" not in json.dumps([plan.json, *shown]) + managed.server.log()
     api.delete(f"/users/{vhost}")

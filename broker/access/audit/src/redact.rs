@@ -13,7 +13,8 @@ pub(crate) fn is_secret_name(name: &str) -> bool {
     WORDS.split(' ').any(|word| name.contains(word))
 }
 
-/// A URI without its user, password and query. Returns `None` if those cannot be told from the rest.
+/// A URI without its user, password and query, and an HTTP URL also without its path, which is often
+/// a webhook's secret. Returns `None` if those cannot be told from the rest.
 fn bare_uri(uri: &str) -> Option<String> {
     let (scheme, rest) = uri.split_once("://")?;
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -24,7 +25,15 @@ fn bare_uri(uri: &str) -> Option<String> {
         && !query.contains('@')
         && !place.contains(['=', '#'])
         && port.is_none_or(|port| port.parse::<u16>().is_ok());
-    is_clear.then(|| format!("{scheme}://{place}"))
+    let is_http = ["http", "https"]
+        .iter()
+        .any(|http| scheme.eq_ignore_ascii_case(http));
+    let shown = if is_http {
+        place.split('/').next()?
+    } else {
+        place
+    };
+    is_clear.then(|| format!("{scheme}://{shown}"))
 }
 
 /// A text without credentials, if it contains a URI.

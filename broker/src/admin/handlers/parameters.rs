@@ -48,6 +48,7 @@ pub fn clear(backend: CliBackend<'_>, request: &Request) -> Result {
 fn shown(request: &Request, mut value: Value) -> String {
     if request.flag("without-passwords") {
         hide_passwords(&mut value);
+        leveret_client::link::webhook::hide_url(&mut value);
     }
     value.to_string()
 }

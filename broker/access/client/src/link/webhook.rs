@@ -27,6 +27,14 @@ pub fn is_in(component: &str, value: &Value) -> bool {
     component == COMPONENT && url_in(value).is_some()
 }
 
+/// Leaves only the origin of the URL in a shovel's parameter, for a reader who may not set it.
+pub fn hide_url(value: &mut Value) {
+    if url_in(value).is_some() {
+        let webhook = Webhook::of(value).ok().flatten();
+        value["dest-uri"] = webhook.map(|webhook| webhook.shown).into();
+    }
+}
+
 /// The first HTTP URL among the destinations of a shovel's parameter.
 pub(super) fn url_in(value: &Value) -> Option<&str> {
     let given = value.get("dest-uri")?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use leveret_client::link::webhook;
 use leveret_topology::{Command, Name, Policy, Refusal, SetParameter, Tenant, VHost};
 use serde_json::{Value, json};
 
@@ -38,6 +39,9 @@ pub fn list(call: &Call) -> Result {
     if let Some(component) = call.optional("component") {
         items.retain(|item| item.get("component").and_then(Value::as_str) == Some(component));
     }
+    items
+        .iter_mut()
+        .for_each(|item| hide_webhook(call, &mut item["value"]));
     call.list(items, &["component", "vhost", "name"])
 }
 
@@ -56,7 +60,16 @@ fn find(call: &Call) -> Result<Value> {
 }
 
 pub fn get(call: &Call) -> Result {
-    call.one(find(call)?)
+    let mut item = find(call)?;
+    hide_webhook(call, &mut item["value"]);
+    call.one(item)
+}
+
+/// Only an administrator may set the URL to which a shovel posts, so no other user sees its secrets.
+pub(super) fn hide_webhook(call: &Call, value: &mut Value) {
+    if !call.caller.is_admin() {
+        webhook::hide_url(value);
+    }
 }
 
 pub(crate) fn put(call: &Call) -> Result {

@@ -109,6 +109,7 @@ fn value(call: &Call) -> Result<Value> {
 /// A shovel's parameter. Its URIs may hold passwords, so only users who may set it see them.
 pub fn get(call: &Call) -> Result {
     let mut value = value(call)?;
+    super::parameters::hide_webhook(call, &mut value);
     if !call.caller.is_policymaker()
         && let Some(fields) = value.as_object_mut()
     {
