@@ -1,7 +1,7 @@
 //! Leveret's storage layer: the journal and its checkpoints.
 //!
 //! A node has one [`Journal`], a directory of append-only segments with a single writer. One
-//! `fdatasync` commits the pending records of all callers. A [`Location`] addresses a record, and
+//! `fdatasync` commits the pending records of all callers. A [`Location`](leveret_bytes::Location) addresses a record, and
 //! also serves as the durable watermark. Readers get unwritten records from memory and written ones
 //! through `pread`. The crate's `FORMAT.md` specifies the file format.
 //!

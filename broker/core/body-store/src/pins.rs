@@ -24,7 +24,7 @@ impl Pins {
         self.add(None)
     }
 
-    /// Pins segments by their [`Location::segment`]. They must not be removable at
+    /// Pins segments by their [`leveret_bytes::Location::segment`]. They must not be removable at
     /// this moment.
     pub fn pin(&self, segments: BTreeSet<u32>) -> SegmentPin {
         self.add(Some(segments))

@@ -65,7 +65,7 @@ fn only_on_disk(queue: &Queue, segment: u32, seqs: &[Range<Seq>]) -> (Vec<Run>, 
 
 impl Machine {
     /// Passes each segment that holds a message to `visit`, with repeats. Segments are numbered as
-    /// by [`Location::segment`].
+    /// by [`leveret_bytes::Location::segment`].
     pub fn visit_segments(&self, visit: &mut dyn FnMut(u32)) {
         for queue in self.queues.values() {
             tracked(queue).for_each(|hot| visit(hot.location.segment()));
