@@ -108,6 +108,8 @@ pub(crate) struct Tail {
     sync_wanted: Location,
     /// A caller waits for the records below this location to be written.
     write_wanted: Location,
+    /// Such a caller has had to wait for the writer's thread since the last sync ended.
+    pub has_write_waited: bool,
     /// When the writer first saw the current unsynced records.
     oldest: Option<Instant>,
     /// When the writer found all records synced, if that was within the sync interval. It lingers
@@ -138,6 +140,7 @@ impl Tail {
             waiting_for_room: false,
             sync_wanted: Location::ZERO,
             write_wanted: Location::ZERO,
+            has_write_waited: false,
             oldest: None,
             synced_at: None,
             durable_seen: Location::ZERO,
@@ -211,7 +214,10 @@ impl Tail {
         self.bytes += stored as u64;
         match wait {
             Wait::Durable => self.sync_wanted = self.end,
-            Wait::Written => self.write_wanted = self.end,
+            Wait::Written => {
+                self.write_wanted = self.end;
+                self.has_write_waited = true;
+            }
             Wait::Nobody => {}
         }
         let wake = match self.writer {
@@ -247,6 +253,7 @@ impl Tail {
     /// Requests a write of all appended records. Returns whether the writer must be woken.
     pub(crate) fn want_write(&mut self) -> bool {
         self.write_wanted = self.end;
+        self.has_write_waited = true;
         !self.pending.is_empty() && self.wake()
     }
 

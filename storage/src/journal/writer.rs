@@ -51,7 +51,9 @@ const SLEEP_MAX: Duration = Duration::from_secs(5);
 /// sync. Small segments lower it in proportion.
 const BACKGROUND_BYTES_MIN: u32 = 128 << 10;
 /// A sync that takes this long is slow, whatever its size. The two wakeups add little to it.
-const SLOW_SYNC: Duration = Duration::from_micros(500);
+const SLOW_SYNC: Duration = Duration::from_millis(5);
+/// The same for a sync beside which a caller has waited for a write.
+const SLOW_CONTENDED_SYNC: Duration = Duration::from_micros(500);
 /// The disk counts as slow until this many syncs in a row were fast.
 const FAST_SYNCS_MIN: u32 = 64;
 /// The unsynced bytes at which a background sync starts although none is due. This shortens the
@@ -344,7 +346,12 @@ impl Writer {
 
     fn count_sync(&mut self, shared: &Shared, took: Duration) {
         shared.counters.synced(took);
-        self.fast_syncs = if took < SLOW_SYNC {
+        let slow = if std::mem::take(&mut shared.tail.lock().has_write_waited) {
+            SLOW_CONTENDED_SYNC
+        } else {
+            SLOW_SYNC
+        };
+        self.fast_syncs = if took < slow {
             self.fast_syncs.saturating_add(1)
         } else {
             0

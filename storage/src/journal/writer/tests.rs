@@ -68,6 +68,21 @@ fn small_sync_on_a_slow_disk_delays_no_write() {
 }
 
 #[test]
+fn sync_of_a_millisecond_is_slow_only_if_a_write_has_waited() {
+    let journal = syncing_journal();
+    let mut writer = journal.writer.lock();
+    writer.count_sync(&journal.shared, Duration::ZERO);
+    writer.fast_syncs = FAST_SYNCS_MIN;
+    for (has_waited, fast_syncs) in [(false, FAST_SYNCS_MIN + 1), (true, 0), (false, 1)] {
+        if has_waited {
+            journal.shared.tail.lock().want_write();
+        }
+        writer.count_sync(&journal.shared, Duration::from_millis(1));
+        assert_eq!(writer.fast_syncs, fast_syncs);
+    }
+}
+
+#[test]
 fn failed_background_sync_is_not_hidden_by_a_later_sync() {
     // The larger record starts a new segment.
     for bytes in [10, EARLY_SYNC_BYTES] {
