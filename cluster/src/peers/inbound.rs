@@ -1,8 +1,9 @@
 //! One connection that a peer dialled: its frames, and the answers to them.
 
 use std::io;
+use std::pin::Pin;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 use super::link::PeerId;
 use super::{ContactRecorder, kind, pulse};
@@ -21,6 +22,8 @@ pub struct Inbound {
     pub(super) reader: FrameReader<ReadHalf>,
     pub(super) answers: Answers,
     pub(super) contact: ContactRecorder,
+    /// The timer for a connection without traffic. Postponing it costs less than a new one.
+    pub(super) idle: Pin<Box<Sleep>>,
 }
 
 impl Inbound {
@@ -76,14 +79,17 @@ impl Inbound {
                 }
                 self.contact.frame(frame);
             }
-            let idle = Instant::now() + self.contact.inner.timing.idle;
-            match tokio::time::timeout_at(idle, self.reader.advance()).await {
-                Err(_) => return Err(io::ErrorKind::TimedOut.into()),
-                Ok(Err(error)) => return Err(error),
-                Ok(Ok(false)) => return Ok(None),
-                Ok(Ok(true)) if self.is_outdated() => return Ok(None),
-                Ok(Ok(true)) => self.contact.record(),
+            let deadline = Instant::now() + self.contact.inner.timing.idle;
+            self.idle.as_mut().reset(deadline);
+            let has_input = tokio::select! {
+                biased;
+                has_input = self.reader.advance() => has_input?,
+                () = &mut self.idle => return Err(io::ErrorKind::TimedOut.into()),
+            };
+            if !has_input || self.is_outdated() {
+                return Ok(None);
             }
+            self.contact.record();
         }
     }
 }

@@ -1,6 +1,5 @@
 //! One connection to a peer that this node dialled: frames out, requests and their answers.
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use std::time::Duration;
 
 use leveret_bytes::NodeId;
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use super::repeats::Repeats;
@@ -82,7 +82,7 @@ impl From<SendError> for RequestError {
 
 #[derive(Default)]
 struct Waiting {
-    answers: HashMap<u64, oneshot::Sender<Frame>>,
+    answers: FxHashMap<u64, oneshot::Sender<Frame>>,
     closed: bool,
 }
 

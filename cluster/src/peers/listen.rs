@@ -173,6 +173,7 @@ pub(super) fn admit(inner: Arc<Inner>, address: std::net::SocketAddr, connected:
         reader: FrameReader::new(read, integrity),
         answers: Answers(sender.clone()),
         contact,
+        idle: Box::pin(tokio::time::sleep(inner.timing.idle)),
     };
     let handler = Arc::clone(inner.handlers.of(purpose));
     let serving = Arc::clone(&handler);

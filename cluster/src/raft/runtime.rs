@@ -5,8 +5,9 @@
 //! wakeup, and their heartbeats and replies each take one write per peer.
 
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
+use std::task::Poll;
 use std::time::Duration;
 
 use openraft::OptionalSend;
@@ -35,6 +36,19 @@ fn tick_of(deadline: TokioInstant, margin: Duration) -> Instant {
     } else {
         on_even_tick(Instant::now() + left)
     }
+}
+
+/// Continues after the tasks that are ready. Unlike `yield_now`, it does not poll the sockets.
+pub(super) async fn let_ready_tasks_run() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 impl fmt::Debug for NodeRuntime {

@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use super::checkpoint::Head;
 use super::invariants;
 use super::log_storage::{Position, RaftLog};
+use super::runtime::let_ready_tasks_run;
 use super::snapshot::{Outgoing, Sending, SnapshotHandle, SnapshotSink, SnapshotSource, copy};
 use super::types::{Body, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::LogStore;
@@ -558,7 +559,13 @@ impl<R: AsyncRuntime, M: ReplicatedState> RaftStateMachine<Types<R>> for StateMa
                 self.apply_batch(&mut batch, &mut responders)?;
             }
         }
-        self.apply_batch(&mut batch, &mut responders)
+        let has_proposals = !responders.is_empty();
+        self.apply_batch(&mut batch, &mut responders)?;
+        if has_proposals {
+            // The deliveries and confirms leave before openraft records the apply.
+            let_ready_tasks_run().await;
+        }
+        Ok(())
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<R>> {

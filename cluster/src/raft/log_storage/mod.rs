@@ -280,13 +280,17 @@ impl RaftLog {
     /// Marks the entries up to `applied` as final, and evicts their cached bodies. A leader keeps
     /// the last few.
     pub fn applied(&self, applied: u64) {
-        let leads = self.keeper.get().is_some_and(|it| it.has_followers());
+        let leads = self.has_followers();
         let mut inner = self.inner.lock();
         inner.applied = inner.applied.max(applied);
         let left = inner.index.next_index().saturating_sub(applied + 1);
         inner
             .recent
             .keep_at_least(left, if leads { SPARE_BYTES_MAX } else { 0 });
+    }
+
+    fn has_followers(&self) -> bool {
+        (self.keeper.get()).is_some_and(|keeper| keeper.has_followers())
     }
 
     /// Evicts all applied bodies if no entry was applied since the last call.
@@ -378,6 +382,12 @@ impl RaftLog {
         }
         drop(inner);
         match (flush, driver) {
+            (Some(Wait::Written), _) if self.has_followers() => {
+                // The tasks that send the entries are woken later, and so run first. This node then
+                // writes while its followers do.
+                let journal = Arc::clone(&self.journal);
+                leveret_host::spawn(async move { journal.write_soon() });
+            }
             (Some(Wait::Written), _) => self.journal.write_soon(),
             (None, Some(driver)) => driver.defer(&self.journal, self.wait),
             _ => {}

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_bytes::{GroupId, MemberId};
+use leveret_bytes::{GroupId, MemberId, NodeId};
 use leveret_host::spawn_blocking;
 use litemap::LiteMap;
 use openraft::errors::RPCError;
@@ -57,6 +57,8 @@ type AppendResult = openraft::raft::AppendResult<C>;
 const WINDOW_REQUESTS: usize = 64;
 /// Maximum chunks in flight per snapshot.
 const WINDOW_CHUNKS: usize = 64;
+/// How long a node's clients count as active after their last message.
+const CLIENTS_ACTIVE_FOR: Duration = Duration::from_secs(1);
 
 /// Timeouts and rate limits.
 #[derive(Clone, Copy, Debug)]
@@ -98,6 +100,15 @@ struct Shared {
     driver: Arc<Driver>,
     /// The groups that may go quiet.
     leased: Mutex<LiteMap<u16, Weak<dyn leases::Leased>>>,
+    /// When each peer last forwarded a message of its clients.
+    clients_at: Mutex<LiteMap<NodeId, Instant>>,
+}
+
+impl Shared {
+    fn has_clients(&self, node: NodeId, now: Instant) -> bool {
+        let clients_at = self.clients_at.lock();
+        (clients_at.get(&node)).is_some_and(|at| now < *at + CLIENTS_ACTIVE_FOR)
+    }
 }
 
 /// Creates the networks of this node's groups, which share the snapshot rate limit.
@@ -112,10 +123,17 @@ impl Network {
             config,
             streams: AtomicU64::new(0),
             leased: Mutex::default(),
+            clients_at: Mutex::default(),
             driver: Arc::default(),
             next_chunk: Mutex::new(Instant::now()),
             window_budget: window::Budget::default(),
         }))
+    }
+
+    /// Records that `node` has forwarded a message of its clients. The leaders on this node then
+    /// prefer its replicas for their majorities.
+    pub fn note_clients_of(&self, node: NodeId) {
+        self.0.clients_at.lock().insert(node, Instant::now());
     }
 
     /// The client factory for member `me` of `group`.

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
@@ -13,14 +14,14 @@ use leveret_bytes::GroupId;
 use openraft::errors::NetworkError;
 use openraft::network::RPCTypes;
 use openraft::raft::AppendEntriesRequest;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::METADATA_GROUP;
 use crate::ids::StreamId;
 use crate::peers::{Answer, Link, RequestError};
 use crate::raft::rpc::{self, kind};
 use crate::raft::runtime::NodeRuntime;
-use crate::raft::types::{LogId, Term};
+use crate::raft::types::{LogId, Term, node_of};
 use crate::wire::frame::Frame;
 use crate::wire::sender::Lane;
 
@@ -96,6 +97,10 @@ pub(super) struct Pipeline<'c, S> {
     commits: CommitPacer,
     /// The end of [`COMMIT_IGNORED`].
     ignores_commits: Instant,
+    /// The one timer for all deadlines; see [`Pipeline::wake_by`].
+    timer: Pin<Box<Sleep>>,
+    /// The last entries followed the previous ones before a reply could be late.
+    is_dense: bool,
 }
 
 impl<S> Drop for Pipeline<'_, S> {
@@ -132,6 +137,8 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             has: None,
             commits: CommitPacer::new(),
             ignores_commits: Instant::now(),
+            timer: Box::pin(sleep_until(Instant::now())),
+            is_dense: false,
         }
     }
 
@@ -207,6 +214,18 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 && self.sent.flatten().is_some_and(is_current);
             let takes = open && !gathers && !rests;
             let time_limit = self.late_after.unwrap_or(idle + self.allowance);
+            let held_until = self.held.as_ref().filter(|_| takes).map(|(_, by)| *by);
+            let late_at = waits.then(|| self.progress + time_limit);
+            let deadlines = [
+                held_until,
+                late_at,
+                (rests && !waits).then_some(self.ignores_commits),
+                gathers.then_some(batch_due),
+            ];
+            let deadline = deadlines.into_iter().flatten().min();
+            if let Some(deadline) = deadline {
+                self.wake_by(deadline, self.is_dense && !waits);
+            }
             tokio::select! {
                 biased;
                 answered = front(&mut self.window), if waits => {
@@ -217,7 +236,9 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                     if now - self.progress < METADATA_APPEND_TIMEOUT {
                         client.given_up.store(0, Ordering::Relaxed);
                     }
-                    self.late_after = Some(quorum.answered(client.target, now - self.progress));
+                    let has_clients = client.network.shared.has_clients(node_of(client.target), now);
+                    let took = now - self.progress;
+                    self.late_after = Some(quorum.answered(client.target, took, has_clients));
                     self.progress = now;
                     return match answered.map(|frame| rpc::decode_appended::<NodeRuntime>(&frame.body)) {
                         Ok(Ok(result)) => {
@@ -232,17 +253,19 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                     Some(request) => self.take(request),
                     None => self.input = None,
                 },
-                () = until(self.held.as_ref()), if takes && self.held.is_some() => {
-                    self.staged = self.held.take().map(|(request, _)| request);
-                }
                 () = self.link.sender().room(Lane::Bulk), if self.staged.is_some() => {}
                 () = term_changed, if is_stuck => {}
                 () = grown, if rests => {}
-                () = tokio::time::sleep_until(self.ignores_commits), if rests && !waits => {}
                 () = changed, if gathers => {}
                 () = flush_changed, if awaits_round => {}
-                () = tokio::time::sleep_until(batch_due), if gathers => {}
-                () = tokio::time::sleep_until(self.progress + time_limit), if waits => {
+                () = &mut self.timer, if deadline.is_some() => {
+                    let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= self.timer.deadline());
+                    if is_due(held_until) {
+                        self.staged = self.held.take().map(|(request, _)| request);
+                    }
+                    if !is_due(late_at) {
+                        continue;
+                    }
                     if self.late_after.take().is_none() {
                         self.allowance = client.network.shared.peers.timings().allowance();
                         if self.progress.elapsed() < idle + self.allowance {
@@ -254,6 +277,17 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                     quorum.late(client.target);
                 }
             }
+        }
+    }
+
+    /// Makes the timer expire by `deadline`, or with `may_be_early` at an earlier time that it has.
+    ///
+    /// tokio postpones a timer without a lock, but an earlier time costs a system call. Between dense
+    /// entries, the timer therefore keeps the time of the last reply's deadline, which the next
+    /// entry postpones.
+    fn wake_by(&mut self, deadline: Instant, may_be_early: bool) {
+        if !may_be_early || self.timer.is_elapsed() || deadline < self.timer.deadline() {
+            self.timer.as_mut().reset(deadline);
         }
     }
 
@@ -308,6 +342,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 let entries = (request.entries.len() + bytes / SPARSE_BYTES) as u32;
                 let gap = now - std::mem::replace(&mut self.appended, now);
                 self.round = next_round(now, gap / entries);
+                self.is_dense = self.late_after.is_some_and(|late_after| gap < late_after);
             }
         } else {
             let quorum = &self.client.network.quorum;
@@ -340,13 +375,6 @@ fn next_round(now: Instant, gap: Duration) -> Option<Instant> {
 async fn front(window: &mut VecDeque<Owed>) -> Result<Frame, RequestError> {
     match window.front_mut() {
         Some(owed) => (&mut owed.answer).await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn until<T>(held: Option<&(T, Instant)>) {
-    match held {
-        Some((_, by)) => tokio::time::sleep_until(*by).await,
         None => std::future::pending().await,
     }
 }

@@ -6,8 +6,9 @@
 //! batches at least [`GATHER`] apart. Sparse groups send theirs together, on the node's even ticks,
 //! so that they share a write and a sync. The term *thrifty* is from EPaxos.
 //!
-//! - The member that would campaign first after a leader failure is preferred, so that its log is
-//!   complete. A much faster member takes precedence if it suffices for the majority.
+//! - A member is preferred if its node has active clients, because that node is awake anyway. Next
+//!   comes the member that would campaign first after a leader failure, so that its log is complete.
+//!   A much faster member takes precedence over both if it suffices for the majority.
 //! - A member is late if a reply takes several times its average, or if it is sent a large append.
 //!   The next member replaces it until [`LATE_FOR`] after its reply. If too few members are prompt,
 //!   all get entries immediately.
@@ -108,6 +109,8 @@ struct Streamed {
     owes: bool,
     /// Until when it counts as late although it has answered.
     late_until: Option<Instant>,
+    /// Whether its node had active clients at its last reply.
+    has_clients: bool,
 }
 
 impl Quorum {
@@ -182,6 +185,7 @@ impl Quorum {
             takes: Duration::ZERO,
             owes: true,
             late_until: None,
+            has_clients: false,
         };
         self.state.lock().streams.insert(member, streamed);
     }
@@ -209,11 +213,12 @@ impl Quorum {
     }
 
     /// Records a reply's latency. Returns the time after which the next reply is late.
-    pub(super) fn answered(&self, member: MemberId, took: Duration) -> Duration {
+    pub(super) fn answered(&self, member: MemberId, took: Duration, has_clients: bool) -> Duration {
         let mut state = self.state.lock();
         let Some(streamed) = state.streams.get_mut(&member) else {
             return LATE_MIN;
         };
+        streamed.has_clients = has_clients;
         streamed.takes = if streamed.takes.is_zero() {
             took
         } else {
@@ -263,7 +268,7 @@ impl Quorum {
         let place = |id: MemberId, s: &Streamed| {
             let late = s.owes || s.late_until.is_some_and(|until| until > now);
             let slow = s.takes > quickest * 2 + SLOW_MIN;
-            (late, slow, rank(group, id, term))
+            (late, slow, !s.has_clients, rank(group, id, term))
         };
         let Some(own) = state.streams.get(&member).map(|s| place(member, s)) else {
             return false;
@@ -333,7 +338,7 @@ mod tests {
     /// A stream whose member has answered once, and is not late any more.
     fn begin(quorum: &Quorum, node: NodeId, stream: u64) {
         quorum.begin(member_id(node, 0), StreamId(stream));
-        quorum.answered(member_id(node, 0), Duration::from_micros(100));
+        quorum.answered(member_id(node, 0), Duration::from_micros(100), false);
         if let Some(streamed) = quorum.state.lock().streams.get_mut(&member_id(node, 0)) {
             streamed.late_until = None;
         }
@@ -341,7 +346,7 @@ mod tests {
 
     fn late(quorum: &Quorum, node: NodeId) {
         quorum.late(member_id(node, 0));
-        quorum.answered(member_id(node, 0), Duration::ZERO);
+        quorum.answered(member_id(node, 0), Duration::ZERO, false);
     }
 
     #[tokio::test(start_paused = true)]
@@ -381,7 +386,7 @@ mod tests {
         let answers = |node, millis| {
             let took = Duration::from_millis(millis);
             (0..50)
-                .map(|_| quorum.answered(member_id(node, 0), took))
+                .map(|_| quorum.answered(member_id(node, 0), took, false))
                 .last()
         };
         answers(NodeId(first), 1);
@@ -389,6 +394,17 @@ mod tests {
         assert_eq!(spare(&quorum, 3), [first], "twice as long is near enough");
         assert_eq!(answers(NodeId(needed), 8), Some(GATHER));
         assert_eq!(spare(&quorum, 3), [needed]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn member_with_clients_is_preferred_unless_it_is_late() {
+        let quorum = of(3);
+        let first = spare(&quorum, 3)[0];
+        let with_clients = member_id(NodeId(first), 0);
+        quorum.answered(with_clients, Duration::from_micros(100), true);
+        assert_eq!(spare(&quorum, 3), [5 - first]);
+        quorum.late(with_clients);
+        assert_eq!(spare(&quorum, 3), [first]);
     }
 
     #[tokio::test(start_paused = true)]

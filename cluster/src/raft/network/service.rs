@@ -1,6 +1,6 @@
 //! The Raft RPC server: votes, ordered append streams and snapshots.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,6 +14,7 @@ use leveret_bytes::{MemberId, NodeId};
 
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::{Mutex, RwLock};
+use rustc_hash::FxHashMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -53,7 +54,7 @@ fn text(error: impl ToString) -> String {
 
 /// Dispatches `raft` and `stream` connections to the local groups; see [`crate::peers::Handlers`].
 pub struct RaftService {
-    groups: RwLock<HashMap<u16, Group>>,
+    groups: RwLock<FxHashMap<u16, Group>>,
     transfers: Arc<Semaphore>,
     /// Separate slots for metadata snapshots, because metadata changes on all nodes wait for them.
     metadata: Arc<Semaphore>,
@@ -135,7 +136,7 @@ impl RaftService {
     }
 
     async fn serve_raft(self: Arc<Self>, mut inbound: Inbound) {
-        let mut streams: HashMap<u16, Streaming> = HashMap::new();
+        let mut streams: FxHashMap<u16, Streaming> = FxHashMap::default();
         let answers = inbound.answers().clone();
         let peer = inbound.peer().name.clone();
         loop {
@@ -163,7 +164,7 @@ impl RaftService {
     /// Forwards a streamed append to its group.
     fn stream(
         &self,
-        streams: &mut HashMap<u16, Streaming>,
+        streams: &mut FxHashMap<u16, Streaming>,
         answers: &Answers,
         frame: &Frame,
     ) -> Result<(), String> {
@@ -236,7 +237,7 @@ impl RaftService {
     }
 
     async fn serve_stream(self: Arc<Self>, mut inbound: Inbound) {
-        let mut transfers: HashMap<u64, Receiving> = HashMap::new();
+        let mut transfers: FxHashMap<u64, Receiving> = FxHashMap::default();
         let answers = inbound.answers().clone();
         while let Ok(Some(frame)) = inbound.next().await {
             transfers.retain(|_, receiving| !receiving.parts.is_closed());
@@ -261,7 +262,7 @@ impl RaftService {
     /// Handles a snapshot offer.
     fn receive(
         &self,
-        transfers: &mut HashMap<u64, Receiving>,
+        transfers: &mut FxHashMap<u64, Receiving>,
         answers: &Answers,
         frame: &Frame,
     ) -> Result<(), String> {
@@ -355,7 +356,7 @@ impl Drop for Receiving {
 }
 
 /// Forwards a chunk or the end marker to its transfer.
-fn part(transfers: &HashMap<u64, Receiving>, frame: &Frame) -> Result<(), String> {
+fn part(transfers: &FxHashMap<u64, Receiving>, frame: &Frame) -> Result<(), String> {
     let (transfer, chunk) = rpc::decode_part(&frame.body).map_err(text)?;
     let receiving = transfers
         .get(&transfer)

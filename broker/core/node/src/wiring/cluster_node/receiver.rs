@@ -90,6 +90,10 @@ impl<'a> Receiver<'a> {
     /// Handles a frame if one has arrived, continues the searches, and passes on the frames that no
     /// longer wait. After an error the connection must end.
     pub(super) async fn advance(&mut self, frame: Option<Frame>) -> Result<(), &'static str> {
+        if (frame.as_ref()).is_some_and(|frame| frame.header.kind == kind::TO_LEADER) {
+            let network = &self.parts.groups.generations().network;
+            network.note_clients_of(self.peer.node);
+        }
         if let Some(frame) = frame
             && let Some(frame) = self.inboxes.offer(self.parts, self.peer, frame).await?
         {
