@@ -1,7 +1,7 @@
 # Leveret's alerts. Name this file under `rule_files` in prometheus.yml, and scrape /metrics of every node.
 #
-# The label `rabbitmq_node` of an alert names its node. The scrape job may have any name, but only
-# in a job named `leveret` does a node count as down before it has ever answered.
+# The label `rabbitmq_node` of an alert names its node, or `vhost` and `queue` name its queue. The scrape job may
+# have any name, but only in a job named `leveret` does a node count as down before it has ever answered.
 groups:
   - name: leveret
     rules:
@@ -85,6 +85,53 @@ groups:
           summary: '{{ $labels.file }} of node {{ $labels.rabbitmq_node }} expires in {{ $value | humanizeDuration }}.'
           description: Replace the file and its key. The node reloads them.
 
+      # The age is absent until the first good backup.
+      - alert: LeveretBackupOld
+        expr: |
+          leveret:node and on (job, instance)
+          (leveret_backup_interval_seconds unless leveret_backup_age_seconds < 1.5 * leveret_backup_interval_seconds)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.rabbitmq_node }} has no recent backup.
+          description: Search its log for "the scheduled backup failed".
+
+      # Parked dead letters are not among the watched queues. A client that polls is no consumer, but gets deliveries.
+      - alert: LeveretQueueWithoutConsumer
+        expr: |
+          max by (job, vhost, queue) (
+            leveret_watched_queue_messages_ready > 0 and leveret_watched_queue_consumers == 0
+            unless increase(leveret_watched_queue_deliveries_total[2m]) > 0
+          )
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Queue {{ printf "%q" $labels.queue }} in vhost {{ printf "%q" $labels.vhost }} has messages and no consumer.
+          description: Start its consumers, or read in their log why they have ended.
+
+      # The series without a queue is the sum of those that have no series of their own.
+      - alert: LeveretQueueMessagesStuck
+        expr: max by (job, vhost, queue) (leveret_queue_messages_stuck{queue!=""} > 0)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Queue {{ printf "%q" $labels.queue }} in vhost {{ printf "%q" $labels.vhost }} has messages that cannot enter their targets.
+          description: Run `leveret doctor` for the cause and the remedy.
+
+      # The age of a message that stays grows by 1 s each second. The two alerts above name a cause of that.
+      # If your consumers hold messages for long on purpose, add `and leveret_watched_queue_messages_ready > 0` after 0.1.
+      - alert: LeveretQueueAgeing
+        expr: |
+          max by (job, vhost, queue) (
+            leveret_watched_queue_oldest_message_age_seconds and deriv(leveret_watched_queue_oldest_message_age_seconds[3m]) > 0.1
+          )
+          unless on (job, vhost, queue) ALERTS{alertname=~"LeveretQueueWithoutConsumer|LeveretQueueMessagesStuck"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The oldest message of queue {{ printf "%q" $labels.queue }} in vhost {{ printf "%q" $labels.vhost }} keeps ageing.
+          description: It is {{ $value | humanizeDuration }} old. Run `leveret doctor` to see whether its consumers hang or are too few.
+
       # The first four kinds have the alerts above. A consumer with long tasks looks stuck for a while.
       - alert: LeveretSeriousFinding
         expr: |
@@ -98,10 +145,11 @@ groups:
           description: Run `leveret doctor` for the evidence and the remedy.
 
       # Many healthy applications publish unroutable messages, let messages expire, or hold some for hours.
+      # The alerts about queues cover `no_consumer` and `dead_letters_stuck`.
       - alert: LeveretLastingWarning
         expr: |
           max by (job, rabbitmq_node, kind) (
-            leveret_doctor_findings{severity="warning", kind!~"node_down|certificate|unroutable|messages_discarded|consumer_stuck"}
+            leveret_doctor_findings{severity="warning", kind!~"node_down|certificate|unroutable|messages_discarded|consumer_stuck|no_consumer|dead_letters_stuck"}
             or leveret_doctor_findings{severity="serious", kind="consumer_stuck"}
           )
         for: 30m

@@ -3,6 +3,7 @@
 import contextlib
 import platform
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from harness.switches import missing_tool
 
 from growth import dimensions, meter, verdict
 from growth.broker import Broker
+from growth.client import message
 from growth.operations import FIXED, REPORTS
 from growth.sweep import RUNS, Sweep
 
@@ -100,6 +102,26 @@ def test_command_on_many_queues_releases_the_topology(standalone, limits, operat
     # The meter does not report short holds, so there may be no further one.
     longest, further = holds[0], holds[commands:]
     assert [hold.stack for hold in further if hold.instructions >= longest.instructions / 5] == []
+
+
+def test_choice_of_watched_queues_is_linear(standalone, limits):
+    """Each queue has a message and a dead-letter key of its own, and is bound to the dead-letter exchange."""
+
+    def scrape(size):
+        client = dimensions.Dimension(standalone).client
+        names = [f"q{i}" for i in range(size)]
+        arguments = {"x-dead-letter-exchange": "x"}
+        client.each("queue.declare", ({"queue": name, "arguments": arguments | {"x-dead-letter-routing-key": f"dead.{name}"}} for name in names))
+        client.each("queue.bind", ({"queue": name, "exchange": "x", "routing_key": "all"} for name in names))
+        client.send(message("all", "x"))
+        measure = partial(meter.measure, standalone.meters, partial(standalone.http, "GET", "/metrics"))
+        return measure().least(measure()).least(measure())
+
+    small, large = scrape(500), scrape(5000)
+    own = sum(count for name, count in large.functions.items() if "watched" in name or "dead_letter_targets" in name)
+    print(f"a scrape takes {small.functions.total():,} and {large.functions.total():,} instructions, of which {own:,} are in functions of the choice")
+    assert any("dead_letter_targets" in name for name in large.functions)
+    assert verdict.faults(small, large, 5000, False, limits) == []
 
 
 def test_meter_sees_scans_polls_and_lock_holds(standalone, limits):

@@ -59,14 +59,15 @@ class Prometheus:
         fresh.rename(self.folder / "targets.json")
 
     def firing(self):
-        """Each alert's name without its prefix, its node, and the kind of its finding."""
+        """Each alert's name without its prefix, its node, the kind of its finding, and its queue."""
         found = set()
         for alert in self.api.eventually("/v1/alerts", bool)["data"]["alerts"]:
             labels = alert["labels"]
             if alert["state"] == "firing":
                 assert labels.get("rabbitmq_node", "") in alert["annotations"]["summary"] and "<" not in alert["annotations"]["summary"]
+                assert labels.get("queue", "") in alert["annotations"]["summary"]
                 self.fired.add(labels["alertname"])
-                found.add(" ".join(labels[name] for name in ("alertname", "rabbitmq_node", "kind") if name in labels).removeprefix("Leveret"))
+                found.add(" ".join(labels[name] for name in ("alertname", "rabbitmq_node", "kind", "queue") if name in labels).removeprefix("Leveret"))
         self.seen |= found
         return found
 
@@ -90,12 +91,13 @@ def certify(folder, days):
 
 @pytest.fixture
 def cluster(pytestconfig, tmp_path):
-    """Three nodes, of which the second has a certificate."""
+    """Three nodes, of which the second has a certificate, and the third takes backups."""
     openssl("ecparam", "-name", "prime256v1", "-genkey", "-out", tmp_path / "server.key")
     certify(tmp_path, 365)
     tls = {"listeners.ssl.default": f"127.0.0.1:{free_port()}", "ssl_options.certfile": tmp_path / "server.pem", "ssl_options.keyfile": tmp_path / "server.key"}
     with contextlib.closing(Three(pytestconfig.getoption("--binary"), tmp_path / "cluster", **{"cluster.queue_groups": 1})) as nodes:
         nodes.nodes[1].settings |= tls
+        nodes.nodes[2].settings["leveret.backup.interval"] = "1h"
         yield nodes
 
 
@@ -127,6 +129,52 @@ def test_promtool_accepts_the_rules_with_their_real_durations(tmp_path):
     subprocess.run(["promtool", "test", "rules", tmp_path / "cases.yml"], check=True)
 
 
+def test_queue_and_backup_alerts_fire_within_their_minutes_and_once_for_each_cause(tmp_path):
+    node, queue = 'job="leveret",instance="a"', 'job="leveret",vhost="/",queue="q"'
+
+    def watched(instance="a", **values):
+        names = {"ready": "messages_ready", "consumers": "consumers", "deliveries": "deliveries_total", "age": "oldest_message_age_seconds"}
+        return {f'leveret_watched_queue_{names[name]}{{{queue},instance="{instance}"}}': text for name, text in values.items()}
+
+    def case(series, firing):
+        """Four samples a minute. `firing` has the names of the alerts at some minutes."""
+        series = {f"up{{{node}}}": "1x200", **series}
+        checks = [
+            {
+                "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+                "eval_time": f"{minute}m",
+                "exp_samples": [{"labels": f'{{alertname="Leveret{name}"}}', "value": 1} for name in names.split()],
+            }
+            for minute, names in firing.items()
+        ]
+        return {"interval": "15s", "input_series": [{"series": name, "values": values} for name, values in series.items()], "promql_expr_test": checks}
+
+    never = dict.fromkeys(range(40), "")
+    waiting = {"ready": "5x200", "deliveries": "9x200", "age": "0+15x200"}
+    daily = {f"leveret_backup_interval_seconds{{{node}}}": "86400x200"}
+    cases = {
+        "dead worker": case(watched(consumers="0x200", **waiting), {1: "", 2: "QueueWithoutConsumer", 20: "QueueWithoutConsumer"}),
+        "hung worker": case(watched(consumers="1x200", **waiting), {4: "", 6: "QueueAgeing"}),
+        "new leader": case(
+            watched(ready="5x4 stale", consumers="0x4 stale") | watched("b", ready="_x5 5x200", consumers="_x5 0x200"), {2: "QueueWithoutConsumer"}
+        ),
+        "worker restarts for a minute": case(watched(ready="5x4 stale", consumers="0x4 stale", age="0+15x4 stale"), never),
+        "polling worker": case(watched(ready="5x200", consumers="0x200", deliveries="0+1x200", age="60x200"), never),
+        "tasks of three minutes": case(watched(ready="0x200", consumers="1x200", age="0+15x11 " * 17), never),
+        "backlog drains": case(watched(ready="5x200", consumers="1x200", age="9000-15x200"), never),
+        "stuck letters": case(
+            watched(consumers="1x200", **waiting) | {f'leveret_queue_messages_stuck{{{labels}}}': "1x200" for labels in (node, f'{queue},instance="a"')},
+            {1: "", 2: "QueueMessagesStuck", 20: "QueueMessagesStuck"},
+        ),
+        "backup is due": case(daily | {f"leveret_backup_age_seconds{{{node}}}": "86400+15x200"}, never),
+        "backup is old": case(daily | {f"leveret_backup_age_seconds{{{node}}}": "129600+15x200"}, {29: "", 31: "BackupOld"}),
+        "no backup": case(daily, {29: "", 31: "BackupOld"}),
+    }
+    tests = [{"name": name, **test} for name, test in cases.items()]
+    (tmp_path / "cases.yml").write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "15s", "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "cases.yml"], check=True)
+
+
 def test_each_alert_fires_and_clears_and_a_healthy_day_has_none(cluster, tmp_path):
     first, second, third = cluster.nodes
     one, two, three = map(name_of, cluster.nodes)
@@ -139,11 +187,14 @@ def test_each_alert_fires_and_clears_and_a_healthy_day_has_none(cluster, tmp_pat
         expect()
         prometheus.await_nodes(3)
 
-        # This outlasts the longest `for`. It has unroutable events, expired messages and a mistyped password.
+        # This outlasts the longest `for`. It has unroutable events, expired messages, a parked dead letter and a mistyped password.
         prometheus.seen.clear()
         client, end = connect(first), time.monotonic() + 50
         client.declare("jobs", durable=True)
         client.declare("news", exclusive=True, arguments={"x-message-ttl": 0})
+        client.declare("parked", durable=True)
+        client.declare("retry", durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "parked"})
+        client.put("retry", b"failed")
         log_in(second, "typo")
         while time.monotonic() < end:
             for queue in "jobs", "news", "nowhere":
@@ -153,7 +204,24 @@ def test_each_alert_fires_and_clears_and_a_healthy_day_has_none(cluster, tmp_pat
             prometheus.firing()
             time.sleep(0.5)
         assert prometheus.seen == set()
+
+        worker = connect(second)
+        client.put("jobs", b"held")
+        worker.consume("jobs")
+        expect("QueueAgeing jobs")
+        worker.wire.sock.close()
+        client.declare("stuck", durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "missing"})
+        client.put("stuck", b"letter")
+        expect("QueueWithoutConsumer jobs", "QueueMessagesStuck stuck")
+        for queue in "jobs", "stuck":
+            client.delete(queue)
         client.wire.sock.close()
+
+        backups = third.data_dir / "backups"
+        backups.rename(tmp_path / "backups")
+        backups.touch()
+        expect(f"BackupOld {three}")
+        backups.unlink()
 
         certify(tmp_path, 9)
         ctl(third, "set_vm_memory_high_watermark", "absolute", "1")

@@ -69,7 +69,7 @@ def test_first_try_is_not_ready_and_each_remedy_ends_its_fault(launch, tmp_path)
             "prefetch": ": 'greedy' in vhost '/'.",
             "bounded_queues": "'scratch'",
             "delivery_limits": "'greedy'",
-            "backup": "no backup",
+            "backup": "No backup",
         }
         warnings = failed(node, "warning")
         assert set(warnings) == before - {"metrics"} | set(expected)

@@ -8,7 +8,7 @@ use leveret_doctor::Launcher;
 use leveret_doctor::production::{InVhost, Setup, Usage};
 use leveret_node::Node;
 use leveret_stats::{ChannelReport, Channels, ListenerReport};
-use leveret_topology::{GUEST, QueueInfo, QueueType, Topology, belongs_to_exchange};
+use leveret_topology::{GUEST, QueueInfo, QueueType, Topology, is_lasting};
 
 use crate::status::query;
 
@@ -49,7 +49,7 @@ pub(crate) fn usage(node: &Node) -> Usage {
     let channels = node.ask_all(&query::Channels(Channels::All, None)).concat();
     let mut usage = Usage {
         has_external_users: node.rules().auth().is_some(),
-        backup_ms: backup_ms(node),
+        backup_ms: backup_ms(node).max(leveret_backup::last_backup_ms(node)),
         ..Usage::default()
     };
     add_users(node, &mut usage);
@@ -83,14 +83,6 @@ fn add_users(node: &Node, usage: &mut Usage) {
 
 fn name_of(queue: &QueueInfo) -> InVhost {
     (queue.vhost.to_string(), queue.name.to_string())
-}
-
-/// Whether a queue is an application's, and is meant to outlive its clients.
-fn is_lasting(queue: &QueueInfo) -> bool {
-    !queue.is_exclusive()
-        && !queue.auto_delete
-        && queue.settings.expires_ms.is_none()
-        && !belongs_to_exchange(&queue.name)
 }
 
 fn add_queues(topology: &Topology, usage: &mut Usage) {

@@ -45,7 +45,9 @@ pub(crate) fn barriers(node: &Node) -> Vec<(Protocol, Barrier)> {
     };
     let mut all: Vec<_> = gates.into_iter().filter_map(of_gate).collect();
     let state = node.serving_state();
-    if state.is_suspended() {
+    if leveret_node::backup::awaits_restore(node.base()) {
+        all.push((Protocol::Amqp, Barrier::AwaitsRestore));
+    } else if state.is_suspended() {
         all.push((Protocol::Amqp, Barrier::Suspended));
     } else if !state.is_listening() && all.is_empty() && node.cluster().is_some() {
         all.push((Protocol::Amqp, Barrier::NotListening));

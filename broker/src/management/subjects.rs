@@ -199,6 +199,11 @@ impl LocalNode for NodeSubjects {
         crate::doctor::health::scrape(&self.node)
     }
 
+    fn backup_age_ms(&self) -> Option<u64> {
+        let time_ms = leveret_backup::last_backup_ms(&self.node)?;
+        Some(leveret_node::wall_ms().saturating_sub(time_ms))
+    }
+
     fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
         self.node.rules().auth()
     }

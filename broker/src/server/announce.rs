@@ -26,6 +26,11 @@ pub(super) fn started(node: &Node, accepts_clients: bool) {
     if accepts_clients {
         // RabbitMQ's wording: Testcontainers and other tools wait for it.
         tracing::info!(node = %node.name(), "Server startup complete");
+    } else if leveret_node::backup::awaits_restore(node.base()) {
+        tracing::info!(
+            "the node refuses clients until a restore has ended, because it is new and has \
+             leveret.await_restore. Run `leveret restore FILE` on one node"
+        );
     } else {
         tracing::info!("the node is stopped; run `leveret ctl start_app` to accept clients");
     }

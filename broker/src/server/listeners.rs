@@ -130,6 +130,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             }
             (None, None)
                 if !suspended
+                    && !leveret_node::backup::awaits_restore(node.base())
                     && cluster.is_none_or(|m| {
                         ignores_partitions
                             || m.majorities().knows_base_leaders()

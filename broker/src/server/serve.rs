@@ -25,6 +25,7 @@ struct Services {
     management: Option<Management>,
     maintenance: Maintenance,
     shovels: Supervisor,
+    backups: Option<leveret_backup::Schedule>,
     ctl: CtlServer,
 }
 
@@ -56,6 +57,8 @@ fn start_services(
             .start_maintenance()
             .map_err(|e| format!("cannot start the maintenance thread: {e}"))?,
         shovels: crate::shovels::start(node, &tokio::runtime::Handle::current())?,
+        backups: leveret_backup::Schedule::start(node)
+            .map_err(|error| format!("cannot start the backup thread: {error}"))?,
         ctl: ctl.map_or_else(|| frontend.control(node), Ok)?,
     };
     Ok((listeners, services))
@@ -84,6 +87,7 @@ pub(super) async fn serve(
         management,
         mut maintenance,
         shovels,
+        backups,
         ctl,
     } = services;
     let sampler = leveret_host::spawn(Arc::clone(node.base().scheduler()).sample_delays());
@@ -95,7 +99,8 @@ pub(super) async fn serve(
     let calls = leveret_host::spawn(calls);
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
-    let accepts_clients = node.serving_state().presence() != Presence::Stopped;
+    let accepts_clients = node.serving_state().presence() != Presence::Stopped
+        && !leveret_node::backup::awaits_restore(node.base());
     let mut serving = match accepts_clients.then_some(listeners) {
         Some(listeners) => Some(serve_listeners(listeners, &node).await),
         None => {
@@ -180,7 +185,7 @@ pub(super) async fn serve(
     if let Some(registration) = registration {
         registration.withdraw().await;
     }
-    drop((ctl, shovels));
+    drop((ctl, shovels, backups));
     optional::close(&node).await;
     if let Some(serving) = serving {
         serving.stop().await;

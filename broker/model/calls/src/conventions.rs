@@ -6,6 +6,15 @@ pub fn is_oslo_fanout(exchange: &str) -> bool {
     exchange.ends_with("_fanout")
 }
 
+/// Whether the name is that of an oslo.messaging notification queue: a topic and a priority.
+pub fn is_for_notifications(name: &str) -> bool {
+    const PRIORITIES: [&str; 7] = [
+        "audit", "debug", "info", "warn", "error", "critical", "sample",
+    ];
+    let parts = name.rsplit_once('.');
+    parts.is_some_and(|(topic, end)| topic.contains("notifications") && PRIORITIES.contains(&end))
+}
+
 /// Whether this exchange or queue carries Celery's greetings, remote control or events. A worker
 /// sends these whether or not another worker or a monitor listens.
 pub fn is_celery_control(name: &str) -> bool {

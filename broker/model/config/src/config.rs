@@ -11,7 +11,7 @@ use leveret_topology::Compatibility;
 
 use crate::macros::settings;
 use crate::{
-    AccessConfig, AuthSettings, ClusterConfig, DefinitionsConfig, DiscoverySettings,
+    AccessConfig, AuthSettings, BackupConfig, ClusterConfig, DefinitionsConfig, DiscoverySettings,
     EventExchangeSettings, HttpConfig, Ignored, Interceptors, JournalConfig, LimitsConfig,
     ListenerSettings, LogConfig, NetConfig, NodeConfig, Protocol, Protocols, QueuesConfig,
     ResourcesConfig, Restrictions, ShovelSettings, TlsConfig,
@@ -40,6 +40,8 @@ settings! {
         pub node: NodeConfig,
         /// The journal.
         pub journal: JournalConfig,
+        /// Backup and restore.
+        pub backup: BackupConfig,
         /// The other nodes.
         pub cluster: ClusterConfig,
         /// How the node finds its cluster.

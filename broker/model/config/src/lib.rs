@@ -14,6 +14,7 @@
 mod access;
 mod auth;
 mod backends;
+mod backup;
 mod caps;
 mod checks;
 mod cluster;
@@ -60,6 +61,7 @@ pub use auth::{
     SsoSettings,
 };
 pub use backends::{BackendKind, BackendPair, has_url_credentials};
+pub use backup::BackupConfig;
 pub use caps::{
     BACKEND_TIMEOUT_MS_MAX, CLUSTER_MESSAGE_BYTES_MAX, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX,
     MONITOR_INTERVAL_MS_MAX, STANDALONE_MESSAGE_BYTES_MAX,

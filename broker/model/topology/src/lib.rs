@@ -92,7 +92,8 @@ pub use limits::VhostLimits;
 pub use model::{
     Arguments, Author, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,
     ExchangeInfo, ExchangePlugin, ExchangeType, ForgottenNode, Formed, HaMode, Key, Name, NodeInfo,
-    NodeState, Overflow, OwnerId, QueueInfo, QueueType, Resource, ResourceKind, strip_cr_lf,
+    NodeState, Overflow, OwnerId, QueueInfo, QueueType, Resource, ResourceKind, is_lasting,
+    strip_cr_lf,
 };
 pub use ops::arguments::{check_consume_arguments, check_consumer_of, takes_queue_argument};
 pub use ops::exchanges::{EVENT_EXCHANGE, LOG_EXCHANGE, check_not_default};

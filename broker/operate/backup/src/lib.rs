@@ -8,6 +8,7 @@
 //! | `format` | writes and reads the backup file, which `FORMAT.md` specifies |
 //! | `definitions` | the metadata commands in a backup, and the order in which a restore runs them |
 //! | `protocol` | the requests from the commands to the node |
+//! | `schedule` | a node's own periodic backups |
 //! | `service` | answers those requests on a node |
 //! | `tool` | the two commands |
 
@@ -21,10 +22,12 @@ mod format;
 pub mod fuzzing;
 mod positions;
 mod protocol;
+mod schedule;
 mod service;
 mod sessions;
 mod tool;
 
 pub use protocol::VERBS;
+pub use schedule::{Schedule, last_backup_ms};
 pub use service::handle;
 pub use tool::{commands, run, run_through};

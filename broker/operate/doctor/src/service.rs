@@ -55,6 +55,8 @@ pub enum Barrier {
     Suspended,
     /// A listener did not open, for this reason.
     CannotListen(String),
+    /// `leveret.await_restore` keeps the listeners closed.
+    AwaitsRestore,
     /// The listeners are closed for another reason.
     NotListening,
     /// This limit on connections is reached.

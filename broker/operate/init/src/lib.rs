@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backups;
 mod certificates;
 mod folder;
 mod installation;

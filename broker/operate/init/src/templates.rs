@@ -1,5 +1,6 @@
 //! The texts of the generated configuration files.
 
+use crate::backups::SETTINGS as BACKUPS;
 use crate::installation::Installation;
 use crate::name::{Host, Network};
 
@@ -56,6 +57,7 @@ prometheus.ssl.ip = ::
 prometheus.ssl.port = {METRICS_PORT}
 prometheus.tcp.port = 15692
 
+{BACKUPS}
 # A new cluster gets an administrator and a user for applications, and no guest.
 # Change a password later with `leveret ctl change_password`.
 default_user = admin

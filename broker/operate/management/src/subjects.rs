@@ -151,6 +151,8 @@ pub trait LocalNode: Send + Sync {
     fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)>;
     /// The latest diagnosis, which a call may refresh. `None` until the first one has ended.
     fn health(&self) -> Option<Arc<Health>>;
+    /// The age of this node's newest scheduled backup in milliseconds. Does not block.
+    fn backup_age_ms(&self) -> Option<u64>;
     /// The authentication backends, or `None` if only stored users log in. Does not block.
     fn auth(&self) -> Option<&Arc<leveret_auth::Auth>>;
     /// This node's login attempts.

@@ -214,4 +214,28 @@ pub(super) const KEYS: &[KeySpec] = &[
         }),
         "Limit on the rate at which a scrub reads.",
     ),
+    KeySpec::used(
+        "leveret.backup.interval",
+        "",
+        Kind::Duration(|c, ms| c.backup.interval_ms = ms),
+        "How often this node takes a [scheduled backup](../operate/backup.md#scheduled-backups); never when not given or 0.",
+    ),
+    KeySpec::used(
+        "leveret.backup.keep",
+        "3",
+        Kind::Int(1, 1000, "backups", |c, n| c.backup.keep = n),
+        "How many of them it keeps.",
+    ),
+    KeySpec::used(
+        "leveret.backup.dir",
+        "backups",
+        Kind::Path(|c, path| c.backup.dir = path),
+        "Their folder, which no other node may use. A relative path starts at the data directory.",
+    ),
+    KeySpec::used(
+        "leveret.await_restore",
+        "false",
+        Kind::Flag(|c, on| c.backup.awaits_restore = on),
+        "A new node or cluster has no users and serves no client until a [restore](../operate/disaster.md) has ended. One that has data ignores this.",
+    ),
 ];

@@ -18,5 +18,5 @@ pub use node::{ForgottenNode, Formed, NodeInfo, NodeState};
 pub use plugin::ExchangePlugin;
 pub(crate) use plugin::PluginRecord;
 pub(crate) use queue::Marks;
-pub use queue::{QueueInfo, QueueType};
+pub use queue::{QueueInfo, QueueType, is_lasting};
 pub use settings::{DeadLetterStrategy, EffectiveQueueSettings, HaMode, Overflow};

@@ -110,6 +110,14 @@ pub struct QueueInfo {
     pub settings: Arc<EffectiveQueueSettings>,
 }
 
+/// Whether a queue is an application's, and is meant to outlive its clients.
+pub fn is_lasting(queue: &QueueInfo) -> bool {
+    !queue.is_exclusive()
+        && !queue.auto_delete
+        && queue.settings.expires_ms.is_none()
+        && !crate::belongs_to_exchange(&queue.name)
+}
+
 impl QueueInfo {
     /// The queue as reply texts name it.
     pub fn resource(&self) -> Resource<'_> {

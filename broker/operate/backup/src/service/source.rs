@@ -6,7 +6,7 @@ use std::time::Duration;
 use leveret_bytes::QueueId;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
-use leveret_node::backup::is_held;
+use leveret_node::backup::{awaits_restore, is_held};
 use leveret_topology::{Command, QueueInfo, QueueType, VHost};
 use rustc_hash::FxHashMap;
 
@@ -41,6 +41,12 @@ impl Source {
         if format < Some(VERSION_2) {
             return Err(refused(
                 "this command is from a release before 0.5.0. Use the node's release for a backup",
+            ));
+        }
+        // An empty backup could replace the one that is needed.
+        if awaits_restore(node.base()) {
+            return Err(refused(
+                "this node awaits a restore. Finish that restore first",
             ));
         }
         let is_wanted = |name: &str| vhost.as_deref().is_none_or(|wanted| wanted == name);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use leveret_amqp_codec::ReplyCode;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
-use leveret_node::backup::is_held;
+use leveret_node::backup::{awaits_restore, is_held};
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
     Command, DeclareQueue, DeleteUser, GUEST, Name, QueueInfo, QueueType, RestoreHold,
@@ -46,6 +46,9 @@ struct Marker {
     holding: Vec<String>,
     #[serde(default)]
     merge: Merge,
+    /// The nodes serve no client until the marker is cleared. [`awaits_restore`] reads this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_awaited: bool,
 }
 
 fn marker(topology: &Topology) -> Option<Marker> {
@@ -222,6 +225,7 @@ fn begin(
         is_filled: false,
         holding: Vec::new(),
         merge: Merge::default(),
+        is_awaited: awaits_restore(node.base()),
     });
     marker.holding.extend(open.iter().cloned());
     marker.holding.sort_unstable();

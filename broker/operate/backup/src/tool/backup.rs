@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use leveret_ctl::protocol::{Failure, FailureCause, exit};
 use leveret_host::Age;
 
-use super::{Client, Options, Progress, with_note};
+use super::{Client, Options, PARTIAL_PREFIX, PARTIAL_SUFFIX, Progress, with_note};
 use crate::format::{FormatError, Reader, Record, VERSION};
 use crate::protocol::Step;
 
@@ -78,7 +78,7 @@ fn write_directly(
 /// Writes under a temporary name with mode 0600, and renames the file once it is durable. A pipe or
 /// a device is written directly.
 #[allow(clippy::disallowed_methods, reason = "the operator's files")]
-fn write_file(
+pub(super) fn write_file(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> Result<String, Failure>,
 ) -> Result<String, Failure> {
@@ -95,7 +95,7 @@ fn write_file(
     let path = path.map_err(failed)?;
     let dir = path.parent().unwrap_or(&path);
     let mut builder = tempfile::Builder::new();
-    builder.prefix("leveret-backup-").suffix(".partial");
+    builder.prefix(PARTIAL_PREFIX).suffix(PARTIAL_SUFFIX);
     let mut file = builder.tempfile_in(dir).map_err(failed)?;
     let summary = write(&mut file)?;
     file.as_file().sync_all().map_err(failed)?;
@@ -106,7 +106,7 @@ fn write_file(
 }
 
 /// Copies one backup from the node to `out`, and returns its summary.
-fn pull(
+pub(super) fn pull(
     client: &mut Client,
     options: &Options<'_>,
     out: &mut dyn Write,

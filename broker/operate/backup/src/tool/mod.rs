@@ -8,6 +8,7 @@ mod links;
 mod list;
 mod one_queue;
 mod restore;
+mod scheduled;
 mod send;
 
 use std::path::{Path, PathBuf};
@@ -21,7 +22,13 @@ use leveret_ctl::progress::Progress;
 use leveret_ctl::protocol::{Failure, exit};
 use leveret_ctl::remote::Remote;
 
+pub(crate) use self::scheduled::write_verified;
 use crate::protocol::{Done, Step};
+
+/// The start of the name of a backup that is being written.
+pub(crate) const PARTIAL_PREFIX: &str = "leveret-backup-";
+/// The end of the name of a backup that is being written.
+pub(crate) const PARTIAL_SUFFIX: &str = ".partial";
 
 fn seconds(name: &'static str, default: &'static str, help: &'static str) -> Arg {
     let range = value_parser!(u64).range(1..=3600);

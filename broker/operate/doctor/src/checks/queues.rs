@@ -1,6 +1,6 @@
 //! Findings about queues.
 
-use leveret_calls::is_celery_control;
+use leveret_calls::{is_celery_control, is_for_notifications};
 use leveret_topology::setting::{DELIVERY_LIMIT, MAX_LENGTH, MAX_LENGTH_BYTES};
 
 use super::{agents, policy};
@@ -336,15 +336,6 @@ fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Opt
 /// Whether the name is that of a queue which oslo.messaging creates for one process.
 pub(super) fn is_per_process(name: &str) -> bool {
     name.contains("_fanout_") || name.starts_with("reply_")
-}
-
-/// Whether the name is that of an oslo.messaging notification queue: a topic and a priority.
-fn is_for_notifications(name: &str) -> bool {
-    const PRIORITIES: [&str; 7] = [
-        "audit", "debug", "info", "warn", "error", "critical", "sample",
-    ];
-    let parts = name.rsplit_once('.');
-    parts.is_some_and(|(topic, end)| topic.contains("notifications") && PRIORITIES.contains(&end))
 }
 
 fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {

@@ -95,6 +95,11 @@ fn barred(facts: &Facts, node: &Node, barrier: &Barrier) -> Option<Finding> {
                 )
                 .after(on(node, "suspend_listeners"))
         }
+        Barrier::AwaitsRestore => finding("It is new, and awaits the restore of a backup.").fix(
+            "Run leveret restore on one node. To serve without a restore, remove \
+             leveret.await_restore from every node's configuration, and restart them.",
+            None,
+        ),
         // These causes have findings of their own.
         Barrier::NotListening if node.drained || node.minority || facts.not_started.is_some() => {
             return None;

@@ -337,8 +337,8 @@ fn operation(facts: &Facts, usage: &Usage) -> [Check; 2] {
         check(
             "backup",
             Warning,
-            lacks_backup.then(|| "The audit trail has no backup of the last 8 days.".to_owned()),
-            "Schedule leveret backup, store its file elsewhere, and try a restore.",
+            lacks_backup.then(|| "No backup is recorded for the last 8 days.".to_owned()),
+            "Set leveret.backup.interval, copy the backups to another place, and try a restore.",
         ),
     ]
 }

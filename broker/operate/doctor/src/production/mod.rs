@@ -66,7 +66,7 @@ pub struct Usage {
     pub unconfirmed_publishers: Vec<InVhost>,
     /// Whether a durable queue exists.
     pub has_durable_queues: bool,
-    /// The time of the audit trail's latest backup, in milliseconds since 1970.
+    /// The time of the latest scheduled or audited backup, in milliseconds since 1970.
     pub backup_ms: Option<u64>,
 }
 

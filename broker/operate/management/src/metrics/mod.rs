@@ -10,8 +10,10 @@ mod accounts;
 mod activity;
 mod ages;
 mod backends;
+mod backups;
 mod calls;
 mod damage;
+mod dead_letter_targets;
 mod dedup;
 mod delays;
 mod federation;
@@ -31,6 +33,7 @@ mod streams;
 mod text;
 mod totals;
 mod versions;
+mod watched;
 
 use std::collections::BTreeSet;
 
@@ -98,6 +101,7 @@ pub(crate) fn pieces(
             of_node(&mut text, api, &node, &queues, &totals);
             calls::write(&mut text, api, caller);
             ages::write(&mut text, api, &queues, false);
+            delays::stuck(&mut text, &queues, false);
             queues::stored_bytes(&mut text, &queues, false);
             streams::highest_lag(&mut text, api);
             totals::write(&mut text, api, &node, &queues, &totals);
@@ -119,6 +123,7 @@ pub(crate) fn pieces(
             rates::publishes(&mut text, &all);
             rates::routed(&mut text, api, &all);
             ages::write(&mut text, api, &queues, true);
+            delays::stuck(&mut text, &queues, true);
             queues::stored_bytes(&mut text, &queues, true);
             accounts::queues(&mut text, api, &[]);
             activity::waits(&mut text, api, &[]);
@@ -165,6 +170,8 @@ fn of_node(
     dedup::write(text, api);
     slices::write(text, api);
     backends::write(text, api);
+    backups::write(text, api);
+    watched::write(text, api, queues);
     delays::write(text, api, queues);
     message_keys::write(text, api, queues);
     federation::write(text, api);

@@ -16,9 +16,25 @@ pub(super) struct Named {
 }
 
 impl Named {
-    fn labels(&self) -> String {
+    pub fn labels(&self) -> String {
         labels(&[("vhost", &self.vhost), ("queue", &self.name)])
     }
+}
+
+/// Limit on the queues of one class that the aggregated metrics name.
+pub(super) const NAMED_QUEUES_MAX: usize = 50;
+
+/// The [`NAMED_QUEUES_MAX`] queues with the lowest keys. Their ids break ties, so that each scrape
+/// names the same ones.
+pub(super) fn first_by_key<K: Ord>(
+    mut queues: Vec<&Named>,
+    key: impl Fn(&Named) -> K,
+) -> Vec<&Named> {
+    if queues.len() > NAMED_QUEUES_MAX {
+        queues.select_nth_unstable_by_key(NAMED_QUEUES_MAX, |queue| (key(queue), queue.report.id));
+        queues.truncate(NAMED_QUEUES_MAX);
+    }
+    queues
 }
 
 pub(super) const COARSE: &[Family<Named>] = &[

@@ -11,6 +11,7 @@ use super::passwords::PasswordRules;
 use super::{Rules, compile};
 use crate::Base;
 use crate::base::random;
+use crate::metadata::restore_hold::awaits_restore;
 
 const EVERYTHING: &str = ".*";
 
@@ -138,6 +139,10 @@ impl Rules {
             Command::SetVhostLimits(SetVhostLimits { vhost, limits })
         }));
         commands.extend(defaults.policies_of(vhost).map(Command::SetPolicy));
+        // The backup decides who may log in. A default user may have been deleted before it.
+        if awaits_restore(base) {
+            return commands;
+        }
         for (_, name, user) in defaults
             .users
             .iter()

@@ -15,7 +15,7 @@ use leveret_bytes::GroupId;
 use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::{Base, MetadataLog, Queues};
 
-pub use crate::metadata::restore_hold::{check_not_held, is_held};
+pub use crate::metadata::restore_hold::{awaits_restore, check_not_held, is_held};
 pub use capture::Capture;
 pub use replicas::ReplicaCapture;
 

@@ -6,6 +6,7 @@ use leveret_topology::{Command, DefaultContent, PasswordHash, PutUser, Topology,
 
 use crate::base::random;
 use crate::base::start_error::refused;
+use crate::metadata::restore_hold::{await_restore, is_restore_awaited};
 use crate::{Definitions, StartError};
 
 impl Definitions {
@@ -15,14 +16,19 @@ impl Definitions {
         let topology = self.base.topology();
         // The previous start may have been interrupted after it created only the user.
         let is_default = |user: &str| user == self.base.config.access.default_user;
-        self.base.config.definitions.path.is_none()
+        let config = &self.base.config;
+        (config.definitions.path.is_none() || config.backup.awaits_restore)
+            && !is_restore_awaited(&topology)
             && topology.vhosts().next().is_none()
             && topology.users().all(|user| is_default(&user.name))
     }
 
     /// The commands that create the default virtual host and user. Prints a generated password, so
-    /// the caller must submit them.
+    /// the caller must submit them. With `leveret.await_restore`, a restore marker replaces them.
     pub(crate) fn default_content(&self) -> Result<Vec<Command>, StartError> {
+        if self.base.config.backup.awaits_restore {
+            return Ok(vec![await_restore()]);
+        }
         let access = &self.base.config.access;
         let user = &access.default_user;
         if !access.generates_password || self.base.topology().user(user).is_some() {

@@ -11,6 +11,7 @@ use super::files::{self, failed};
 use super::record::Record;
 use super::{Definitions, hash_of};
 use crate::StartError;
+use crate::metadata::restore_hold::awaits_restore;
 
 /// The most queues, exchanges and bindings that have a digest each. More of them share one, which
 /// bounds the record: a change to any of them then declares all that are missing.
@@ -148,9 +149,10 @@ fn keep_new(
 
 impl Definitions {
     /// Imports the objects of the configured definitions that are new or changed since the last
-    /// start.
+    /// start. A node that awaits a restore imports nothing, because the backup has later changes.
     pub(crate) fn load_definitions(&self) -> Result<(), StartError> {
-        let Some(path) = &self.base.config.definitions.path else {
+        let path = self.base.config.definitions.path.as_ref();
+        let Some(path) = path.filter(|_| !awaits_restore(&self.base)) else {
             return Ok(());
         };
         let origin = Origin::new(Via::File, leveret_topology::INTERNAL_USER, path.display());
