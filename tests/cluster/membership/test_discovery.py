@@ -1,12 +1,13 @@
 """Nodes without a list find their cluster in a real etcd or Consul."""
 
 import socket
+import subprocess
 from contextlib import closing
 
 import pytest
 from harness.cluster import Cluster, ctl, name_of, wait_for_voters, wipe
 from harness.registries import SECRET, Consul, Etcd
-from harness.servers import serves
+from harness.servers import free_port, serves
 from test_nodes import until
 from test_reset import fill, keeps
 from wire import DEADLINE_S
@@ -152,6 +153,29 @@ def test_etcd_that_asks_for_a_client_certificate(registry, nodes, login):
     until(lambda: name_of(second) in ctl(first, "cluster_status"), "the nodes are one cluster")
     waits(stranger, "ertificate")
     assert "cannot register" not in first.log() + second.log()
+
+
+@pytest.mark.parametrize("registry", [Etcd], indirect=True)
+def test_registration_is_renewed_through_the_proxy_of_etcd(registry, nodes, tmp_path):
+    registry.start()
+    assert registry.call("auth/disable", {})
+    registry.headers, front, node = {}, f"127.0.0.1:{free_port()}", nodes[0]
+    node.settings = {key: value for key, value in node.settings.items() if ".etcd." not in key or key.endswith(("cluster_name", "node_ttl"))}
+    node.settings["cluster_formation.etcd.endpoints.1"] = front
+    command = ["etcd", "grpc-proxy", "start", f"--endpoints=https://127.0.0.1:{registry.port}", f"--cacert={registry.authority.pem}", f"--listen-addr={front}"]
+    with subprocess.Popen(command, cwd=tmp_path) as proxy:
+        try:
+            node.start()
+            until(registry.registered, "the node is registered")
+            (lease,), left_s = registry.call("lease/leases", {})["leases"], []
+
+            def is_renewed():
+                left_s.append(int(registry.call("lease/timetolive", lease)["TTL"]))
+                return left_s[-1] > min(left_s)
+
+            until(is_renewed, "the lease is renewed")
+        finally:
+            proxy.kill()
 
 
 @pytest.mark.parametrize("registry", [Consul], indirect=True)

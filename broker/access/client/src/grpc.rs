@@ -19,6 +19,16 @@ use crate::uri::host_and_port;
 const PREFIX_BYTES: usize = 5;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 
+/// The kind of a gRPC method.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MethodKind {
+    /// It takes one message, and returns one.
+    Unary,
+    /// It answers each message of a stream. The stream stays open until the first answer, because
+    /// a proxy may take its end for a cancellation.
+    Streaming,
+}
+
 /// A server's refusal of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
@@ -49,6 +59,7 @@ impl Server {
     pub async fn call(
         &self,
         path: &str,
+        kind: MethodKind,
         metadata: Option<(&str, &str)>,
         message: &[u8],
         limits: Limits,
@@ -74,7 +85,7 @@ impl Server {
                     Box::new(stream.map_err(Error::Unreachable)?)
                 }
             };
-            exchange(stream, request, body, limits.body_bytes_max).await
+            exchange(stream, request, kind, body, limits.body_bytes_max).await
         };
         let reply = timeout(limits.response_timeout, reply).await;
         reply.unwrap_or(Err(Error::Timeout))
@@ -92,21 +103,25 @@ fn frame(message: &[u8]) -> Result<Bytes, Error> {
     Ok(framed.into())
 }
 
+fn is_one_message(body: &[u8]) -> bool {
+    matches!(
+        body.split_first_chunk::<PREFIX_BYTES>(),
+        Some(([0, length @ ..], message)) if u32::from_be_bytes(*length) as usize == message.len()
+    )
+}
+
 /// The only message of a response's body.
 fn unframe(body: Vec<u8>) -> Result<Bytes, Error> {
-    match body.split_first_chunk::<PREFIX_BYTES>() {
-        Some(([0, length @ ..], message))
-            if u32::from_be_bytes(*length) as usize == message.len() =>
-        {
-            Ok(Bytes::from(body).slice(PREFIX_BYTES..))
-        }
-        _ => Err(invalid("the response is not one uncompressed gRPC message")),
+    if !is_one_message(&body) {
+        return Err(invalid("the response is not one uncompressed gRPC message"));
     }
+    Ok(Bytes::from(body).slice(PREFIX_BYTES..))
 }
 
 async fn exchange(
     stream: Box<dyn Wire>,
     request: Request<()>,
+    kind: MethodKind,
     body: Bytes,
     body_bytes_max: usize,
 ) -> Result<Reply, Error> {
@@ -116,8 +131,8 @@ async fn exchange(
     // The connection closes when the last sender is dropped.
     let mut sender = sender.ready().await?;
     let (response, mut output) = sender.send_request(request, false)?;
-    output.send_data(body, true)?;
-    let reply = read_reply(response, body_bytes_max);
+    output.send_data(body, kind == MethodKind::Unary)?;
+    let reply = read_reply(response, kind, body_bytes_max);
     tokio::pin!(reply);
     // The connection future does the I/O, and knows the cause of a failure best.
     tokio::select! {
@@ -130,6 +145,7 @@ async fn exchange(
 
 async fn read_reply(
     response: h2::client::ResponseFuture,
+    kind: MethodKind,
     body_bytes_max: usize,
 ) -> Result<Reply, Error> {
     let (head, mut input) = response.await?.into_parts();
@@ -143,6 +159,9 @@ async fn read_reply(
         }
         input.flow_control().release_capacity(chunk.len())?;
         body.extend_from_slice(&chunk);
+        if kind == MethodKind::Streaming && is_one_message(&body) {
+            return unframe(body).map(Ok);
+        }
     }
     // A response without a message has its status in the headers.
     let trailers = input.trailers().await?.unwrap_or(head.headers);

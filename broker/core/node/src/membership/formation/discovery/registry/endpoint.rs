@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leveret_client::grpc::Reply;
+use leveret_client::grpc::{MethodKind, Reply};
 use leveret_client::http::{Limits, Method, Response, Server};
 use leveret_client::tls::Connector;
 use leveret_client::uri::host_and_port;
@@ -56,10 +56,11 @@ impl Endpoint {
     pub(super) async fn call(
         &self,
         path: &str,
+        kind: MethodKind,
         token: Option<(&str, &str)>,
         message: &[u8],
     ) -> Result<Reply, String> {
-        let called = self.server.call(path, token, message, LIMITS).await;
+        let called = self.server.call(path, kind, token, message, LIMITS).await;
         called.map_err(|error| self.failure(error))
     }
 

@@ -6,6 +6,7 @@ mod messages;
 
 use bytes::Bytes;
 use leveret_auth::load_tls;
+use leveret_client::grpc::MethodKind;
 use leveret_client::uri::Parts;
 use leveret_cluster::bootstrap::MEMBERS_MAX;
 use leveret_cluster::name::NodeAddress;
@@ -24,6 +25,8 @@ const PORT_DEFAULT: u16 = 2379;
 const TTL_MIN_S: u32 = 15;
 /// etcd's refusal of a login if it has no access control.
 const NEEDS_NO_LOGIN: &str = "etcdserver: authentication is not enabled";
+/// The only streaming method in use.
+const KEEP_ALIVE: &str = "Lease/LeaseKeepAlive";
 
 pub(crate) struct Etcd {
     settings: EtcdSettings,
@@ -105,9 +108,7 @@ impl Etcd {
 
     pub(super) async fn register(&mut self, own: &NodeAddress) -> Result<(), String> {
         if let Some(id) = self.lease {
-            let renewed: LeaseResponse = self
-                .call("Lease/LeaseKeepAlive", LeaseRequest { id })
-                .await?;
+            let renewed: LeaseResponse = self.call(KEEP_ALIVE, LeaseRequest { id }).await?;
             if renewed.ttl > 0 {
                 return Ok(());
             }
@@ -189,7 +190,11 @@ impl Etcd {
         let endpoint = &self.endpoints[0];
         let path = format!("/etcdserverpb.{method}");
         let token = self.token.as_deref().map(|token| ("token", token));
-        let reply = endpoint.call(&path, token, request).await?;
+        let kind = match method {
+            KEEP_ALIVE => MethodKind::Streaming,
+            _ => MethodKind::Unary,
+        };
+        let reply = endpoint.call(&path, kind, token, request).await?;
         reply.map_err(|status| endpoint.refusal(status.code, &status.message))
     }
 
@@ -207,7 +212,12 @@ impl Etcd {
         let endpoint = &self.endpoints[0];
         let login = AuthenticateRequest { name, password }.encode_to_vec();
         match endpoint
-            .call("/etcdserverpb.Auth/Authenticate", None, &login)
+            .call(
+                "/etcdserverpb.Auth/Authenticate",
+                MethodKind::Unary,
+                None,
+                &login,
+            )
             .await?
         {
             Ok(response) => AuthenticateResponse::decode(response)
