@@ -79,6 +79,24 @@ def test_listener_has_the_versions_of_the_file_and_admits_only_its_authority(fil
             server.kill()
 
 
+def test_node_prefers_the_cipher_that_lasts_with_tls_1_2(files):
+    """rustls ends a TLS 1.2 connection with AES-GCM after 2^24 records."""
+    files.options(*["{verify, verify_none}, {versions, ['tlsv1.2']}"] * 2)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*files.identity)
+    context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
+    with socket.create_server(("127.0.0.1", 0)) as peer:
+        peer.settimeout(DEADLINE_S)
+        with files.conf.open("a") as conf:
+            conf.write(f"cluster_formation.classic_config.nodes.1 = rabbit@127.0.0.1\ncluster_formation.classic_config.nodes.2 = peer@127.0.0.1:{peer.getsockname()[1]}\n")
+        with subprocess.Popen(["rabbitmq-server"], executable=files.binary, env=files.environment) as server:
+            try:
+                with context.wrap_socket(peer.accept()[0], server_side=True) as stream:
+                    assert stream.version() == "TLSv1.2" and "CHACHA20" in stream.cipher()[0]
+            finally:
+                server.kill()
+
+
 def test_each_side_keeps_the_checks_that_it_asks_for(files):
     with files.conf.open("a") as conf:
         conf.write("cluster_formation.classic_config.nodes.1 = rabbit@127.0.0.1\n")

@@ -9,11 +9,14 @@ use std::sync::{Arc, LazyLock};
 
 use leveret_tls::{Verifier, explained};
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
 use rustls::server::NoServerSessionStorage;
 use rustls::version::TLS13;
-use rustls::{CipherSuite, ClientConfig, ConnectionCommon, ServerConfig};
+use rustls::{
+    CipherSuite, ClientConfig, ConnectionCommon, ServerConfig, SupportedCipherSuite,
+    Tls12CipherSuite,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::frame::Integrity;
@@ -157,13 +160,40 @@ pub(super) fn client_between_nodes(mut config: ClientConfig) -> Arc<ClientConfig
     Arc::new(config)
 }
 
-/// The provider, with its cheapest cipher first.
+/// The provider, with the cipher suites between nodes.
 pub(super) fn provider() -> CryptoProvider {
-    let mut provider = leveret_tls::provider();
-    let suites = &mut provider.cipher_suites;
-    suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    provider
+    CryptoProvider {
+        cipher_suites: SUITES.clone(),
+        ..leveret_tls::provider()
+    }
 }
+
+/// The cipher suites between nodes, with the cheapest of TLS 1.3 first.
+///
+/// TLS 1.2 cannot change its keys, so rustls closes a connection with AES-GCM after 2^24 records,
+/// which a busy node sends within minutes. ChaCha20 needs no limit, and is therefore preferred with
+/// that version. If the operator allows only AES-GCM, the limit is lifted, as OpenSSL has none.
+static SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
+    let mut suites = leveret_tls::provider().cipher_suites;
+    suites.sort_by_key(|suite| match suite {
+        SupportedCipherSuite::Tls13(_) => {
+            u8::from(suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256)
+        }
+        SupportedCipherSuite::Tls12(old) => {
+            2 + u8::from(old.common.confidentiality_limit < u64::MAX)
+        }
+    });
+    for suite in &mut suites {
+        if let SupportedCipherSuite::Tls12(old) = suite {
+            let common = CipherSuiteCommon {
+                confidentiality_limit: u64::MAX,
+                ..old.common
+            };
+            *old = Box::leak(Box::new(Tls12CipherSuite { common, ..**old }));
+        }
+    }
+    suites
+});
 
 static GENERATED_SERVER: LazyLock<Result<Arc<ServerConfig>, String>> = LazyLock::new(|| {
     generated_server().map_err(|error| format!("cannot generate a TLS key: {error}"))
@@ -194,3 +224,18 @@ static ANY_KEY_CLIENT: LazyLock<Result<Arc<ClientConfig>, rustls::Error>> = Lazy
         .with_no_client_auth();
     Ok(client_between_nodes(config))
 });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_cipher_suite_of_tls_1_2_ends_a_connection_between_nodes() {
+        let limit = |suite: &SupportedCipherSuite| match suite {
+            SupportedCipherSuite::Tls12(old) => Some(old.common.confidentiality_limit),
+            SupportedCipherSuite::Tls13(_) => None,
+        };
+        let limits = Vec::from_iter(provider().cipher_suites.iter().filter_map(limit));
+        assert_eq!(limits, [u64::MAX; 6]);
+    }
+}
