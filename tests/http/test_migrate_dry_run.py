@@ -55,6 +55,13 @@ def add_user(brokers, name):
         side.api.delete(f"/users/{name}")
 
 
+def test_dry_run_that_asks_for_a_setting_does_not_say_ready(rehearse, launch):
+    assert "are ready" in rehearse(code=0)
+    with (other := start(launch, "other", **{"leveret.compatibility": "rabbitmq-4"})).server:
+        output = rehearse(port=other.api.port, code=0)
+    assert "Set `leveret.compatibility = " in output and "ready" not in output
+
+
 def permit(side, user, vhosts, configure=".*", write=".*", read=".*"):
     for vhost in vhosts:
         assert side.api.put(f"/permissions/{vhost}/{user}", {"configure": configure, "write": write, "read": read}).status < 300

@@ -139,8 +139,9 @@ fn open(
     Ok((vhost, state))
 }
 
-/// Names the compatibility setting that fits the source, unless the destination has it.
-async fn advise_compatibility(source: &Http, destination: &Http, dry_run: bool) {
+/// Names the compatibility setting that fits the source, unless the destination has it. Returns
+/// whether it has asked for that setting.
+async fn advise_compatibility(source: &Http, destination: &Http, dry_run: bool) -> bool {
     /// A later step reports a broker that does not answer.
     const VERSION_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
     let mode_of = async |broker: &Http| {
@@ -151,7 +152,7 @@ async fn advise_compatibility(source: &Http, destination: &Http, dry_run: bool) 
         )))
     };
     let Some(wanted) = mode_of(source).await else {
-        return;
+        return false;
     };
     let found = tokio::time::timeout(VERSION_TIMEOUT, mode_of(destination)).await;
     let found = found.ok().flatten().unwrap_or(Compatibility::RABBITMQ_3);
@@ -166,6 +167,7 @@ async fn advise_compatibility(source: &Http, destination: &Http, dry_run: bool) 
             "The source is RabbitMQ {series}, and the destination has `leveret.compatibility = {name}`."
         );
     }
+    found != wanted
 }
 
 async fn migrate(options: &Options) -> Result<ExitCode, String> {
@@ -185,7 +187,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     if !copied.is_empty() {
         println!("Streams: {}, copied with their offsets.", copied.len());
     }
-    advise_compatibility(&source, &destination, options.dry_run).await;
+    let lacks_setting = advise_compatibility(&source, &destination, options.dry_run).await;
     if options.dry_run {
         let dry_run = DryRun {
             source: &source,
@@ -195,6 +197,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
             definitions: &exported,
             streams: streams.as_ref(),
             is_live: false,
+            lacks_setting,
             empties_source: true,
             leaves_skipped: options.leave_skipped,
         };

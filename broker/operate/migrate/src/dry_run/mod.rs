@@ -50,6 +50,8 @@ pub struct DryRun<'a> {
     /// The streams that the real run copies.
     pub streams: Option<&'a Streams<'a>>,
     pub is_live: bool,
+    /// Whether the operator was asked to change the destination's `leveret.compatibility`.
+    pub lacks_setting: bool,
     /// Whether the real run fails if messages stay at the source.
     pub empties_source: bool,
     /// Whether the messages of skipped queues may stay at the source.
@@ -92,10 +94,12 @@ impl DryRun<'_> {
         problems.ok("--state", self.state.check_writable());
         self.check_brokers(&mut problems).await;
         let Problems(problems) = problems;
-        if problems.is_empty() {
-            println!("Both brokers are ready for the migration.")
-        } else {
+        if !problems.is_empty() {
             println!("The migration would fail:")
+        } else if self.lacks_setting {
+            println!("Set `leveret.compatibility` as above first. Nothing else is in the way.")
+        } else {
+            println!("Both brokers are ready for the migration.")
         }
         for problem in problems.iter().take(PROBLEMS_MAX) {
             line(&format!("  {problem}"));

@@ -82,11 +82,8 @@ pub async fn run(
         .await
         .or_else(|why| options.dry_run.then_some(()).ok_or(why))?;
     let (source, destination) = (old.http(), new.http());
-    let _ = timeout(
-        NODE_TIMEOUT,
-        advise_compatibility(&source, &destination, options.dry_run),
-    )
-    .await;
+    let advice = advise_compatibility(&source, &destination, options.dry_run);
+    let lacks_setting = timeout(NODE_TIMEOUT, advice).await == Ok(true);
     let _ = timeout(NODE_TIMEOUT, warn_of_bridge(&source, vhost.as_deref())).await;
     let report = Rc::new(Report::default());
     if options.dry_run || !state.definitions_done() {
@@ -108,6 +105,7 @@ pub async fn run(
                 definitions: &definitions,
                 streams: None,
                 is_live: true,
+                lacks_setting,
                 empties_source: finish,
                 leaves_skipped: options.leave_skipped,
             };
