@@ -30,7 +30,10 @@ mod text;
 mod view;
 
 pub use call::{CallReport, Outcome};
-pub use conventions::{is_celery_control, is_oslo_fanout, is_routine_missing_exchange};
+pub use conventions::{
+    celery_eta_s, is_celery_control, is_oslo_connection, is_oslo_fanout,
+    is_routine_missing_exchange,
+};
 pub use durations::{Buckets, Quantiles};
 pub use feed::{Cursor, Feed};
 pub use fuzzing::fuzz_message;

@@ -34,14 +34,6 @@ pub(crate) fn is_reply_queue(name: &str, ends: bool, arguments: &Arguments) -> b
             .is_some()
 }
 
-/// Whether a connection has the name that oslo.messaging gives: `program:pid:uuid`.
-pub(crate) fn is_oslo_connection(name: &str) -> bool {
-    let mut parts = name.rsplitn(3, ':');
-    let has_uuid = parts.next().is_some_and(|uuid| uuid.len() == 36);
-    let has_pid = parts.next().is_some_and(|pid| pid.parse::<u32>().is_ok());
-    has_uuid && has_pid && parts.next().is_some()
-}
-
 impl Queues {
     /// Chooses the group of a queue that a client of this node declares.
     pub(crate) fn place_for_client(&self, declare: &mut DeclareQueue, usage: QueueUse) {
@@ -184,13 +176,5 @@ mod tests {
             [GroupId(516)]
         );
         assert!(chosen(&[], 1).is_empty());
-    }
-
-    #[test]
-    fn oslo_messaging_is_recognised_by_its_connection_name() {
-        let uuid = "0e5f4c0c-8a3b-4f6e-9d41-1f2a3b4c5d6e";
-        assert!(is_oslo_connection(&format!("nova-compute:4711:{uuid}")));
-        assert!(!is_oslo_connection(&format!("worker:{uuid}")));
-        assert!(!is_oslo_connection("host:5672:name"));
     }
 }

@@ -131,7 +131,7 @@ fn inflate<'a>(body: &[u8], inflated: &'a mut Vec<u8>) -> Option<&'a [u8]> {
     Some(inflated)
 }
 
-fn text_header<'a>(properties: &PropertiesRef<'a>, name: &[u8]) -> Option<&'a [u8]> {
+pub(crate) fn text_header<'a>(properties: &PropertiesRef<'a>, name: &[u8]) -> Option<&'a [u8]> {
     properties.headers()?.get(name)?.as_longstr()
 }
 

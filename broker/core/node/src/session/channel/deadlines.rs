@@ -4,6 +4,7 @@
 //! has a new tag, which a late settlement therefore cannot name.
 
 use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
 
 use leveret_amqp_codec::FieldTable;
 use leveret_bytes::QueueId;
@@ -77,6 +78,26 @@ impl Deadlines {
         let timeout_ms = queue.and_then(|queue| own_ms.or(queue.settings.consumer_timeout_ms));
         timeout_ms.or(client.base.config.queues.consumer_timeout_ms)
     }
+}
+
+/// The uptime from which the timeout of a delivery with these properties counts. A Celery worker
+/// holds a task until it is due, and exits if its channel is closed meanwhile.
+#[inline]
+pub(super) fn start_s(client: &ClientSession, properties: &[u8]) -> u32 {
+    if !client.deliveries.may_be_celery {
+        return client.uptime_s;
+    }
+    client
+        .uptime_s
+        .saturating_add(wait_s(properties).unwrap_or(0))
+}
+
+/// The seconds until a Celery task is due; `None` for any other message.
+fn wait_s(properties: &[u8]) -> Option<u32> {
+    let due_s = leveret_calls::celery_eta_s(properties)?;
+    let now = leveret_host::wall_time().duration_since(UNIX_EPOCH).ok()?;
+    let wait_s = due_s.checked_sub(now.as_secs())?;
+    Some(wait_s.try_into().unwrap_or(u32::MAX))
 }
 
 /// The uptime from which a delivery is late. `None` means no timeout.

@@ -10,7 +10,7 @@ use leveret_topology::QueueInfo;
 use super::consume::with_header;
 use super::settle::Unacked;
 use super::tap::{self, SentMessage};
-use super::{SessionChannel, intercept, mover, stream};
+use super::{SessionChannel, deadlines, intercept, mover, stream};
 use crate::Subscription;
 use crate::clients::outbox::Outbox;
 use crate::queues::amended::with_counts;
@@ -158,7 +158,7 @@ impl SessionChannel {
                 slot: *slot,
                 number: delivery.number,
                 group: queue.group,
-                at_s: client.uptime_s,
+                at_s: deadlines::start_s(client, properties),
             })
         };
         out.deliver(&Outgoing {

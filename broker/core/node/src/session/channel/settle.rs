@@ -21,7 +21,8 @@ pub(super) struct Unacked {
     pub number: u64,
     /// The queue's group.
     pub group: GroupId,
-    /// The time of delivery, in seconds of the node's uptime.
+    /// The time of delivery, or the later one at which a Celery task is due, in seconds of the
+    /// node's uptime.
     pub at_s: u32,
 }
 

@@ -37,6 +37,8 @@ pub struct Deliveries {
     pub(super) gets_originals: bool,
     /// Deliveries have their hidden routing keys in the header `BCC`.
     pub(super) gets_hidden_keys: bool,
+    /// The client may be a Celery worker, which holds a task until it is due.
+    pub(super) may_be_celery: bool,
     /// The queue of the latest consume or get.
     last_read_queue: Option<QueueId>,
     /// A pause of the deliveries for lack of memory has been logged.
@@ -54,6 +56,7 @@ impl Deliveries {
             has_filtered: false,
             gets_originals: false,
             gets_hidden_keys: false,
+            may_be_celery: false,
             last_read_queue: None,
             is_pause_logged: false,
         }

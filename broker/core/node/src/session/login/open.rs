@@ -153,6 +153,8 @@ impl ClientSession {
             self.principal.carries_originals = is_own && !client.starts_with("leveret migrate");
             self.deliveries.gets_originals = self.principal.carries_originals;
         }
+        self.deliveries.may_be_celery = info.client_properties.contains("py-amqp")
+            && !leveret_calls::is_oslo_connection(client);
         tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
         events::connection_created(&self.base, &info);
 

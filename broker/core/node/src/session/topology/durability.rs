@@ -8,10 +8,10 @@
 //! so nodes with different settings cannot diverge.
 
 use leveret_bytes::QueueId;
+use leveret_calls::is_oslo_connection;
 use leveret_topology::{DeclareExchange, DeclareQueue, RefusalCause, Resource, Topology};
 
 use crate::clients::pending_reply::Question;
-use crate::queues::group_choice::is_oslo_connection;
 use crate::session::{ClientSession, Fault, FaultCause};
 
 impl ClientSession {
