@@ -9,7 +9,7 @@ import time
 import pytest
 from harness.certificates import openssl
 from harness.cluster import Cluster, ctl, name_of, status
-from harness.doctor import connect
+from harness.doctor import connect, paste
 from harness.federation import until
 from harness.management import Api, start
 from harness.paths import ROOT
@@ -88,6 +88,33 @@ def test_first_try_is_not_ready_and_each_remedy_ends_its_fault(launch, tmp_path)
         subprocess.run([node.binary, "backup", tmp_path / "backup", "--data-dir", node.data_dir], check=True, timeout=60)
         ctl(node, "close_all_user_connections", "guest", "replaced")
         until(lambda: set(failed(node, "warning")) == before - {"metrics"}, "only the host's warnings remain")
+
+
+def test_advised_policies_answer_both_checks_keep_the_old_keys_and_drop_nothing(launch):
+    node, api, _ = start(launch)
+    with node:
+        api.put("/policies/%2F/old", {"pattern": "^invoices", "priority": 5, "definition": {"consumer-timeout": 90_000}})
+        client = connect(node)
+        queues = {"invoices": {}, "it's (idle)": {}, "cache": {"x-overflow": "drop-head"}}
+        for queue, arguments in queues.items():
+            client.declare(queue, durable=True, arguments=arguments)
+            client.put(queue, b"job")
+        client.consume("invoices")
+        faults = checklist(node)
+        bounds, (limit,) = (faults[name]["commands"] for name in ("bounded_queues", "delivery_limits"))
+        assert len(bounds) == 2 and limit in bounds and f"$ {limit}\n" in ctl(node, "doctor", "--production", code=69)
+        for command in bounds:
+            paste(node, command)
+        faults = checklist(node)
+        # A policy's length limit would make this queue drop messages.
+        assert faults["bounded_queues"]["summary"].endswith(": 'cache' in vhost '/'.") and not faults["bounded_queues"]["commands"]
+        assert not faults["delivery_limits"]
+        listed = json.loads(ctl(node, "list_queues", "name", "messages", "effective_policy_definition", "--formatter", "json"))
+        assert {row["name"]: row["messages"] for row in listed} == dict.fromkeys(queues, 1)
+        keys = api.get("/queues/%2F/invoices").json["effective_policy_definition"]
+        assert (keys["consumer-timeout"], keys["overflow"], keys["delivery-limit"]) == (90_000, "reject-publish", 20)
+        ctl(node, "set_vhost_limits", '{"max-bytes": 1000000}')
+        assert not checklist(node)["bounded_queues"]
 
 
 def test_cluster_is_ready_only_if_every_node_is(pytestconfig, tmp_path):

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_audit::{Query, Verdict};
 use leveret_bytes::QueueId;
+use leveret_calls::{is_celery_control, is_oslo_connection};
 use leveret_doctor::Launcher;
-use leveret_doctor::production::{InVhost, Setup, Usage};
+use leveret_doctor::production::{InVhost, Safeguards, Setup, Usage};
 use leveret_node::Node;
-use leveret_stats::{ChannelReport, Channels, ListenerReport};
-use leveret_topology::{GUEST, QueueInfo, QueueType, Topology, belongs_to_exchange};
+use leveret_stats::{ChannelReport, Channels, ConnectionReport, ListenerReport};
+use leveret_topology::{
+    GUEST, Overflow, QueueInfo, QueueType, Topology, belongs_to_exchange, setting,
+};
 
 use crate::status::query;
 
@@ -53,8 +56,9 @@ pub(crate) fn usage(node: &Node) -> Usage {
         ..Usage::default()
     };
     add_users(node, &mut usage);
+    let connections = node.ask_all(&query::Connections(None)).concat();
+    add_channels(&node.topology(), &connections, &channels, &mut usage);
     add_queues(&node.topology(), &mut usage);
-    add_channels(&node.topology(), &channels, &mut usage);
     usage
 }
 
@@ -93,7 +97,29 @@ fn is_lasting(queue: &QueueInfo) -> bool {
         && !belongs_to_exchange(&queue.name)
 }
 
+fn safeguards<'a>(usage: &'a mut Usage, queue: &QueueInfo) -> &'a mut Safeguards {
+    let nothing_yet = || Safeguards {
+        policy: queue.listed_policy(false).map(ToString::to_string),
+        ..Safeguards::default()
+    };
+    usage.safeguards.entry(queue.id).or_insert_with(nothing_yet)
+}
+
+/// Whether a policy's `reject-publish` would take effect, so that its length limit drops nothing.
+fn can_refuse(topology: &Topology, queue: &QueueInfo) -> bool {
+    let vhost = topology.vhost(&queue.vhost);
+    let mut policies = vhost.iter().flat_map(|vhost| vhost.operator_policies());
+    let applied = policies.find(|policy| Some(&policy.name) == queue.listed_policy(true));
+    let is_overridden = queue.arguments.contains(setting::OVERFLOW.argument)
+        || applied.is_some_and(|policy| policy.definition.contains_key(setting::OVERFLOW.key));
+    queue.kind != QueueType::Stream
+        && (queue.settings.overflow != Overflow::DropHead || !is_overridden)
+}
+
+/// Needs [`Usage::unconfirmed_publishers`], which would not notice that a queue refuses messages.
 fn add_queues(topology: &Topology, usage: &mut Usage) {
+    let publishers = usage.unconfirmed_publishers.iter();
+    let unconfirmed = BTreeSet::from_iter(publishers.map(|(vhost, _)| vhost.clone()));
     let used = Vec::from_iter(topology.vhosts().filter(|vhost| vhost.queue_count() > 0));
     if used.len() > 1 {
         let unlimited = used
@@ -109,8 +135,14 @@ fn add_queues(topology: &Topology, usage: &mut Usage) {
             settings.message_ttl_ms,
             settings.max_age_ms,
         ];
-        if bounds.iter().all(Option::is_none) {
+        // Consumers end the block at a virtual host's limit, but do not shrink a stream.
+        let vhost = topology.vhost(&queue.vhost);
+        let is_limited = queue.kind != QueueType::Stream
+            && vhost.is_some_and(|vhost| vhost.limits().max_bytes().is_some());
+        if !is_limited && bounds.iter().all(Option::is_none) {
             usage.unbounded_queues.push(name_of(queue));
+            safeguards(usage, queue).needs_bound =
+                can_refuse(topology, queue) && !unconfirmed.contains(queue.vhost.as_str());
         }
         if queue.durable {
             usage.has_durable_queues = true;
@@ -120,13 +152,46 @@ fn add_queues(topology: &Topology, usage: &mut Usage) {
     }
 }
 
-fn add_channels(topology: &Topology, channels: &[ChannelReport], usage: &mut Usage) {
+/// The node and name of each connection of oslo.messaging or of a Celery worker. Both ack a message
+/// whose work fails. A delivery limit would only remove the tasks that wait through many restarts.
+fn acking_failures<'a>(
+    topology: &Topology,
+    connections: &'a [ConnectionReport],
+    channels: &'a [ChannelReport],
+) -> BTreeSet<(&'a str, &'a str)> {
+    let is_oslo = |client: &&ConnectionReport| {
+        client
+            .client_name
+            .as_deref()
+            .is_some_and(is_oslo_connection)
+    };
+    let is_celery = |channel: &&ChannelReport| {
+        let consumers = channel.consumers.iter();
+        let mut queues = consumers.filter_map(|consumer| topology.queue_by_id(consumer.queue_id));
+        queues.any(|queue| is_celery_control(&queue.name))
+    };
+    let of_oslo = connections.iter().filter(is_oslo);
+    let of_celery = channels.iter().filter(is_celery);
+    of_oslo
+        .map(|client| (&*client.node, &*client.name))
+        .chain(of_celery.map(|channel| (&*channel.node, &*channel.connection)))
+        .collect()
+}
+
+fn add_channels(
+    topology: &Topology,
+    connections: &[ConnectionReport],
+    channels: &[ChannelReport],
+    usage: &mut Usage,
+) {
     /// What the consumers of one queue lack.
     #[derive(Default)]
     struct Lacks {
         acks: bool,
         prefetch: bool,
+        end_of_retries: bool,
     }
+    let acking_failures = acking_failures(topology, connections, channels);
     let mut publishers = BTreeSet::new();
     let mut consumed = BTreeMap::<QueueId, Lacks>::new();
     for channel in channels {
@@ -136,6 +201,8 @@ fn add_channels(topology: &Topology, channels: &[ChannelReport], usage: &mut Usa
         for consumer in &channel.consumers {
             let lacks = consumed.entry(consumer.queue_id).or_default();
             let has_prefetch = consumer.prefetch_count > 0 || channel.global_prefetch_count > 0;
+            lacks.end_of_retries |=
+                !acking_failures.contains(&(&*channel.node, &*channel.connection));
             lacks.acks |= !consumer.ack_required;
             lacks.prefetch |= consumer.ack_required && !has_prefetch;
         }
@@ -158,8 +225,12 @@ fn add_channels(topology: &Topology, channels: &[ChannelReport], usage: &mut Usa
         usage
             .no_prefetch_queues
             .extend(lacks.prefetch.then(|| name_of(queue)));
-        usage
-            .unguarded_queues
-            .extend((!is_guarded).then(|| name_of(queue)));
+        if !is_guarded && (lacks.end_of_retries || settings.delivery_limit.is_some()) {
+            usage.unguarded_queues.push(name_of(queue));
+            let needs = safeguards(usage, queue);
+            needs.needs_target = settings.dead_letter_exchange.is_none();
+            needs.needs_delivery_limit =
+                settings.delivery_limit.is_none() && queue.keeps_dead_letters();
+        }
     }
 }

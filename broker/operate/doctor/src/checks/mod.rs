@@ -16,7 +16,7 @@ mod membership;
 mod message_keys;
 mod moves;
 pub(crate) mod nodes;
-mod policy;
+pub(crate) mod policy;
 mod queues;
 mod refusals;
 mod resources;

@@ -35,6 +35,17 @@ pub(super) fn set(
 ) -> Option<String> {
     let mut policy = current(facts, queue, tier)?;
     policy.definition.insert(key.to_owned(), value.to_string());
+    outrank(&policy, tier, &name_for(queue), &[queue])
+}
+
+/// The command that gives exactly these queues of one virtual host the keys of `policy`, at a
+/// higher priority.
+pub(crate) fn outrank(
+    policy: &Policy,
+    tier: Tier,
+    name: &str,
+    queues: &[&Queue],
+) -> Option<String> {
     let pairs = policy
         .definition
         .iter()
@@ -46,11 +57,8 @@ pub(super) fn set(
     };
     let priority = policy.priority.max(0).checked_add(1)?;
     let command = format!("{verb} --apply-to queues --priority {priority}");
-    within(
-        queue,
-        &command,
-        &[&name_for(queue), &exact_pattern(&queue.name), &definition],
-    )
+    let pattern = Vec::from_iter(queues.iter().map(|queue| exact_pattern(&queue.name))).join("|");
+    within(queues.first()?, &command, &[name, &pattern, &definition])
 }
 
 /// Raises a limit from `from` to `to`. `None` unless a policy sets it.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{Check, Fault, InVhost, Setup, Usage};
+use super::{Check, Fault, InVhost, Setup, Usage, safeguards};
 use crate::Severity::{self, Serious, Warning};
 use crate::facts::{Facts, Node, Presence};
 use crate::text::{counted, quoted, some_of};
@@ -27,6 +27,7 @@ fn check(
         severity,
         summary,
         advice,
+        commands: Vec::new(),
     });
     Check { name, fault }
 }
@@ -83,6 +84,7 @@ pub(super) fn of_setup(facts: &Facts, usage: &Usage) -> Vec<Check> {
     checks.extend(resources(facts));
     checks.extend(access(facts, usage));
     checks.extend(applications(usage));
+    checks.extend(policies(facts, usage));
     checks.extend(operation(facts, usage));
     checks
 }
@@ -229,7 +231,8 @@ fn access(facts: &Facts, usage: &Usage) -> Vec<Check> {
                 "Users whose password is well known, or their name",
                 &usage.guessable_users,
             ),
-            "Give them long random passwords with change_password.",
+            "Give them long random passwords with change_password --keep-old, move their clients \
+             over, and then run clear_old_password.",
         ),
         check(
             "application_users",
@@ -271,48 +274,84 @@ fn access(facts: &Facts, usage: &Usage) -> Vec<Check> {
                 "Virtual hosts that can fill the others' disks",
                 &usage.unlimited_vhosts,
             ),
-            "Give each a max-bytes with set_vhost_limits.",
+            "Give each a max-bytes above its backlog with set_vhost_limits. That command replaces \
+             all limits, so repeat those that list_vhost_limits shows.",
         ),
     ]
 }
 
-fn applications(usage: &Usage) -> [Check; 6] {
+fn applications(usage: &Usage) -> [Check; 4] {
     [
         (
             "durable_queues",
             in_vhosts("Queues that are not durable", &usage.transient_queues),
-            "Declare them as durable, and publish persistent messages.",
+            "Declare them as durable, and publish persistent messages. For oslo.messaging, set \
+             amqp_durable_queues. Other clients need a new queue; move the messages there.",
         ),
         (
             "confirms",
-            in_vhosts("Users that publish without confirms", &usage.unconfirmed_publishers),
+            in_vhosts(
+                "Users that publish without confirms",
+                &usage.unconfirmed_publishers,
+            ),
             "Turn on publisher confirms, and resend what is not confirmed.",
         ),
         (
             "manual_acks",
-            in_vhosts("Queues with a consumer that does not acknowledge", &usage.auto_ack_queues),
+            in_vhosts(
+                "Queues with a consumer that does not acknowledge",
+                &usage.auto_ack_queues,
+            ),
             "Acknowledge each message after its work is done.",
         ),
         (
             "prefetch",
-            in_vhosts("Queues with a consumer that has no prefetch count", &usage.no_prefetch_queues),
+            in_vhosts(
+                "Queues with a consumer that has no prefetch count",
+                &usage.no_prefetch_queues,
+            ),
             "Call basic.qos before basic.consume.",
-        ),
-        (
-            "bounded_queues",
-            in_vhosts("Queues and streams without a bound", &usage.unbounded_queues),
-            "Give a queue max-length or max-length-bytes only together with overflow = reject-publish, \
-             and make its publishers use confirms. Every other bound, such as a TTL or a stream's \
-             retention, drops messages, also unread ones.",
-        ),
-        (
-            "delivery_limits",
-            in_vhosts("Work queues that lack a delivery limit or a dead-letter exchange", &usage.unguarded_queues),
-            "First give them a dead-letter exchange with a bound queue, and then a delivery limit. A \
-             limit alone drops a message that keeps failing.",
         ),
     ]
     .map(|(name, summary, advice)| check(name, Warning, summary, advice))
+}
+
+/// The two checks that one policy answers. A queue that fails both has the same command in each.
+fn policies(facts: &Facts, usage: &Usage) -> [Check; 2] {
+    let with_commands = |mut check: Check, is_meant| {
+        if let Some(fault) = &mut check.fault {
+            fault.commands = safeguards::commands(facts, &usage.safeguards, is_meant);
+        }
+        check
+    };
+    let bounds = check(
+        "bounded_queues",
+        Warning,
+        in_vhosts(
+            "Queues and streams without a bound",
+            &usage.unbounded_queues,
+        ),
+        "Give their virtual host a max-bytes, which blocks its publishers. Or make the publishers \
+         use confirms, and then set a length limit with overflow = reject-publish. Every other \
+         bound, such as a TTL or a stream's retention, drops messages, also unread ones.",
+    );
+    let limits = check(
+        "delivery_limits",
+        Warning,
+        in_vhosts(
+            "Work queues that lack a delivery limit or a dead-letter exchange",
+            &usage.unguarded_queues,
+        ),
+        "Set both in the queue's one policy, because a limit alone drops a message that keeps \
+         failing. Declare the durable queue dead-letters; until then, such a message stays in its \
+         queue as stuck.",
+    );
+    [
+        with_commands(bounds, |needs| needs.needs_bound),
+        with_commands(limits, |needs| {
+            needs.needs_delivery_limit || needs.needs_target
+        }),
+    ]
 }
 
 fn operation(facts: &Facts, usage: &Usage) -> [Check; 2] {

@@ -4,11 +4,15 @@
 //! if the node sees only a sign of it.
 
 mod checks;
+mod safeguards;
 
+use std::collections::BTreeMap;
 use std::fmt;
 
+use leveret_bytes::QueueId;
 use serde::{Deserialize, Serialize};
 
+pub use self::safeguards::Safeguards;
 use crate::text::counted;
 use crate::{Diagnosis, Facts, Scope, Severity};
 
@@ -58,6 +62,8 @@ pub struct Usage {
     pub unbounded_queues: Vec<InVhost>,
     /// The durable queues whose consumers can requeue a message forever, or have it dropped.
     pub unguarded_queues: Vec<InVhost>,
+    /// The keys that a policy can give those two kinds of queues.
+    pub safeguards: BTreeMap<QueueId, Safeguards>,
     /// The durable queues that have a consumer without acknowledgements.
     pub auto_ack_queues: Vec<InVhost>,
     /// The durable queues that have a consumer without a prefetch count.
@@ -84,6 +90,8 @@ struct Fault {
     severity: Severity,
     summary: String,
     advice: &'static str,
+    /// The commands that follow the advice.
+    commands: Vec<String>,
 }
 
 /// A diagnosis with the checklist. Its `result` is the worst of both.
@@ -133,7 +141,11 @@ impl fmt::Display for Assessment {
         for (name, fault) in faults {
             let severity = fault.severity.as_str().to_uppercase();
             writeln!(f, "{severity:<8} {name}: {}", fault.summary)?;
-            writeln!(f, "         {}\n", fault.advice)?;
+            writeln!(f, "         {}", fault.advice)?;
+            for command in &fault.commands {
+                writeln!(f, "         $ {command}")?;
+            }
+            writeln!(f)?;
         }
         let passed = self.checklist.iter().filter(|check| check.fault.is_none());
         let passed = Vec::from_iter(passed.map(|check| check.name));
