@@ -24,6 +24,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 
 import oslo_messaging  # noqa: E402
 from harness.cluster import Cluster, ctl  # noqa: E402
+from harness.haproxy import unprivileged  # noqa: E402
 from harness.servers import free_port  # noqa: E402
 from oslo_config import cfg  # noqa: E402
 
@@ -95,7 +96,7 @@ def haproxy(ports: list[int], folder: Path) -> Iterator[list[int]]:
     """Runs HAProxy with the packaged configuration in front of `ports`, and yields its own port."""
     front = free_port()
     text = (ROOT / "broker/packaging/haproxy.cfg").read_text()
-    text = text.replace("bind :5670", f"bind 127.0.0.1:{front}").replace("maxconn 20000", "maxconn 200")
+    text = unprivileged(text).replace("bind :5670", f"bind 127.0.0.1:{front}")
     # Other brokers refuse a PROXY header that they do not expect.
     text = text.replace(" send-proxy-v2 check-send-proxy", "")
     for number, port in enumerate(ports, 1):

@@ -19,6 +19,7 @@ from network import Network, ip
 
 PACKAGING = ROOT / "broker/packaging"
 SERVICE_ID = 64001
+PROXY_ID = 64002
 TIMEOUT_S = 120
 
 SSH = """#!/bin/sh
@@ -68,8 +69,9 @@ class Hosts:
         for path, text in {
             "etc/hosts": "127.0.0.1 localhost\n" + "".join(f"{address} {host}\n" for host, address in self.addresses.items()),
             "etc/nsswitch.conf": "hosts: files\n",
-            "etc/passwd": f"root:x:0:0::/:/bin/sh\nleveret:x:{SERVICE_ID}:{SERVICE_ID}::/var/lib/leveret:/bin/false\n",
-            "etc/group": f"root:x:0:\nleveret:x:{SERVICE_ID}:\n",
+            "etc/resolv.conf": "",
+            "etc/passwd": f"root:x:0:0::/:/bin/sh\nleveret:x:{SERVICE_ID}:{SERVICE_ID}::/var/lib/leveret:/bin/false\nhaproxy:x:{PROXY_ID}:{PROXY_ID}::/:/bin/false\n",
+            "etc/group": f"root:x:0:\nleveret:x:{SERVICE_ID}:\nhaproxy:x:{PROXY_ID}:\n",
             "var/bin/ssh": SSH.format(folder=shlex.quote(str(self.folder))),
             "var/bin/systemctl": SYSTEMCTL.format(leveret=unit[0]),
             "var/bin/leveret": "",

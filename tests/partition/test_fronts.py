@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pika
 import pytest
+from harness.haproxy import unprivileged
 from harness.servers import serves
 from harness.switches import missing_tool
 from network import NET, ip
@@ -134,7 +135,7 @@ def test_clients_behind_haproxy_go_on_when_a_node_is_killed(make, tmp_path, peer
     address = f"{NET}.{network.number}.{PROXY}"
     ip("address", "add", f"{address}/24", "dev", "bridge", namespace=network.hub)
     text = (EXAMPLES / "haproxy.cfg").read_text()
-    text = text.replace("bind :5670", f"bind {address}:{AMQP_PORT}").replace("maxconn 20000", "maxconn 200")
+    text = unprivileged(text).replace("bind :5670", f"bind {address}:{AMQP_PORT}")
     for at, node in enumerate(nodes):
         text = text.replace(f"10.0.0.1{at + 1}:", f"{node.host}:")
     assert "10.0.0." not in text

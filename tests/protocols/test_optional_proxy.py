@@ -10,6 +10,7 @@ from harness.any_client import Amqp10, Amqp091, Mqtt, Stomp, Stream, WebMqtt, We
 from harness.authority import Authority
 from harness.cluster import rows
 from harness.federation import until
+from harness.haproxy import unprivileged
 from harness.paths import ROOT
 from harness.protocols import start_with_protocols
 from harness.servers import free_port
@@ -102,7 +103,7 @@ def test_packaged_haproxy_file_works_with_tls(node, authority, tmp_path):
     if not shutil.which("haproxy"):
         missing_tool("there is no haproxy")
     front, log = free_port(), tmp_path / "haproxy.log"
-    text = (ROOT / "broker/packaging/haproxy.cfg").read_text().replace("maxconn 20000", "maxconn 200")
+    text = unprivileged((ROOT / "broker/packaging/haproxy.cfg").read_text())
     text = text.replace("bind :5670", f"bind 127.0.0.1:{front}").replace("option tcp-check", "option tcp-check\n    option log-health-checks")
     for number in (1, 2, 3):
         text = text.replace(f"10.0.0.1{number}:5672", f"127.0.0.1:{node.server.ports['amqp/ssl']}")

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, wait_for_voters
 from harness.federation import until
+from harness.haproxy import unprivileged
 from harness.paths import ROOT
 from harness.programs import TOOLS, node_modules
 from harness.servers import Leveret, free_port, have
@@ -202,7 +203,7 @@ def haproxy(nodes, port, folder):
     if not have("haproxy"):
         missing_tool("there is no haproxy")
     text = (ROOT / "broker/packaging/haproxy-stream.cfg").read_text()
-    text = text.replace("bind :5550", f"bind 127.0.0.1:{port}").replace("maxconn 20000", "maxconn 200")
+    text = unprivileged(text).replace("bind :5550", f"bind 127.0.0.1:{port}")
     for number, node in enumerate(nodes, 1):
         text = text.replace(f"10.0.0.1{number}:5552 check port 5672", f"127.0.0.1:{node.stream_port} check port {node.port}")
     assert "10.0.0." not in text

@@ -9,6 +9,7 @@ from pathlib import Path
 import pika
 import pytest
 from harness.cluster import name_of, rows, status, wait_for_voters
+from harness.haproxy import unprivileged
 from harness.servers import free_port
 from harness.servers import serves as answers
 from harness.switches import missing_tool
@@ -24,8 +25,7 @@ class Proxy:
     def __init__(self, nodes, folder):
         self.port = free_port()
         text = EXAMPLE.read_text().replace("bind :5670", f"bind 127.0.0.1:{self.port}")
-        # Not every user may open as many descriptors as the example needs.
-        text = text.replace("maxconn 20000", "maxconn 200")
+        text = unprivileged(text)
         for at, node in enumerate(nodes, 1):
             text = text.replace(f"10.0.0.1{at}:5672", f"127.0.0.1:{node.port}")
         assert "10.0.0." not in text

@@ -19,6 +19,7 @@ mod descriptors;
 mod gate;
 mod listeners;
 mod locality;
+mod overflow;
 mod preface;
 pub mod proxy;
 mod refusal_log;

@@ -17,7 +17,8 @@ use tokio::time::timeout;
 use crate::bind::{BindError, listen, set_options};
 use crate::gate::Gate;
 use crate::locality::Locality;
-use crate::preface::{HealthCheck, Origin};
+use crate::overflow::Overflow;
+use crate::preface::{HealthCheck, Origin, serve_hello_check};
 use crate::proxy::{self, canonical};
 use crate::refusal_log::{Ending, RefusalLog, Refused};
 use crate::stats::{ConnectionLimit, ConnectionSlot, Counters, Stats};
@@ -76,6 +77,7 @@ struct Shared {
     outer_limit: OnceLock<ConnectionLimit>,
     /// Set if TLS connections may come through a load balancer.
     health_check: OnceLock<HealthCheck>,
+    overflow: Overflow,
     refusal_log: OnceLock<Arc<RefusalLog>>,
 }
 
@@ -106,6 +108,7 @@ impl Listeners {
             stats,
             outer_limit: OnceLock::new(),
             health_check: OnceLock::new(),
+            overflow: Overflow::default(),
             refusal_log: OnceLock::new(),
         };
         Ok(Listeners::listen(Arc::new(shared)).await?)
@@ -326,7 +329,9 @@ fn begin<H, F>(
         _ => 0,
     });
     let Some(slot) = slot.and_then(|it| it.within(shared.outer_limit.get())) else {
-        return shared.log(Ending::Socket, peer, "too many connections".to_owned());
+        let log = shared.refusal_log.get_or_init(Arc::default);
+        let check = shared.health_check.get().copied();
+        return shared.overflow.refuse(stream, peer, check, log);
     };
     let (shared, handler, mut stopped) = (Arc::clone(shared), Arc::clone(handler), stopped.clone());
     leveret_host::spawn(async move {
@@ -346,7 +351,7 @@ fn begin<H, F>(
             Err(failure) => {
                 shared.stats.failed.fetch_add(1, Ordering::Relaxed);
                 if failure.is_hangup() {
-                    tracing::info!(%peer, "connection closed before AMQP: {failure}");
+                    tracing::debug!(%peer, "connection closed before AMQP: {failure}");
                 } else {
                     let reason = format!("{}: {failure}", canonical(peer).ip());
                     shared.gate.note_handshake(tls, Some(reason));
@@ -412,12 +417,17 @@ async fn prepare(
         let header = header.map_err(|_| Failure::Slow("the PROXY header", limit.as_millis()))??;
         origin.believe(header, net);
     }
-    if tls && let Some(check) = shared.health_check.get() {
+    if tls {
         let is_check = timeout(limit, async {
-            if !net.proxy_protocol {
-                origin.read_optional_header(&mut stream, net).await?;
+            if let Some(check) = shared.health_check.get() {
+                if !net.proxy_protocol {
+                    origin.read_optional_header(&mut stream, net).await?;
+                }
+                if check.serve(&mut stream).await? {
+                    return Ok(true);
+                }
             }
-            Ok::<_, Failure>(check.serve(&mut stream).await?)
+            Ok::<_, Failure>(serve_hello_check(&mut stream).await?)
         });
         let too_slow = |_| Failure::Slow("the TLS handshake", limit.as_millis());
         if is_check.await.map_err(too_slow)?? {

@@ -17,6 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use crate::locality::Locality;
 use crate::proxy::{self, Addresses, ProxyError, V2_SIGNATURE};
 
+/// The first bytes of a PROXY header of each version.
+pub(crate) const PROXY_SIGNATURES: [&[u8]; 2] = [b"PROXY ", &V2_SIGNATURE];
 /// The most bytes that decide whether a preface has begun.
 const PEEK_BYTES_MAX: usize = V2_SIGNATURE.len();
 /// The poll interval while only a part of a signature has arrived. The socket is readable then, so
@@ -56,7 +58,7 @@ impl Origin {
     ) -> Result<(), ProxyError> {
         /// A proxy opens many connections, and the operator needs one line.
         static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-        if !begins_with(socket, &[b"PROXY ", &V2_SIGNATURE]).await? {
+        if !begins_with(socket, &PROXY_SIGNATURES).await? {
             return Ok(());
         }
         let header = proxy::read_header(socket).await?;
@@ -88,6 +90,8 @@ pub struct HealthCheck {
     pub request: [u8; 8],
     /// The listener's answer.
     pub answer: [u8; 8],
+    /// Follows the answer while the listener is at its limit on connections.
+    pub full_suffix: &'static [u8],
 }
 
 impl HealthCheck {
@@ -102,6 +106,21 @@ impl HealthCheck {
         socket.write_all(&self.answer).await?;
         Ok(true)
     }
+}
+
+/// Answers HAProxy's `option ssl-hello-chk`, and returns `true`, if `socket` begins with it. That
+/// check sends a fixed hello of SSL 3, and passes on an alert. The caller limits the time.
+pub(crate) async fn serve_hello_check(socket: &mut TcpStream) -> io::Result<bool> {
+    const HELLO_START: &[u8] = b"\x16\x03\x00\x00\x79\x01\x00\x00\x75\x03\x00";
+    /// The record's header, and the length that it states.
+    const HELLO_BYTES: usize = 5 + 0x79;
+    const HANDSHAKE_FAILURE: &[u8] = b"\x15\x03\x00\x00\x02\x02\x28";
+    if !begins_with(socket, &[HELLO_START]).await? {
+        return Ok(false);
+    }
+    socket.read_exact(&mut [0; HELLO_BYTES]).await?;
+    socket.write_all(HANDSHAKE_FAILURE).await?;
+    Ok(true)
 }
 
 /// Whether the unread bytes of `socket` begin with one of the `signatures`. Reads none of them.

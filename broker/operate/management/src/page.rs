@@ -100,6 +100,8 @@ pub const FILES: &[File] = files![
     "views/users.js" SCRIPT "views/users.js",
     "cli/" HTML "cli/index.html",
     // The same paths as in RabbitMQ.
+    "api/" HTML "api.html",
+    "api/index.html" HTML "api.html",
     "cli/index.html" HTML "cli/index.html",
     "cli/rabbitmqadmin" TOOL "cli/rabbitmqadmin",
 ];

@@ -96,20 +96,25 @@ impl Http {
         };
         router = router.route("/api/openapi.json", get(description));
         for file in page::FILES {
-            let guard = guard
-                .clone()
-                .filter(|_| matches!(file.path, "cli/" | "cli/index.html"));
+            let folder = file.path.trim_end_matches("index.html");
+            let guard = guard.clone().filter(|_| matches!(folder, "api/" | "cli/"));
             let serve = move |request: Request| {
                 reference(guard, request, move |headers| file.serve(headers))
             };
-            router = router.route(&format!("/{}", file.path), get(serve));
+            router = router.route(&format!("/{}", file.path), get(serve).options(pass_check));
         }
         router = router.merge(single_sign_on(api));
         // Redirect, because the page uses relative links.
         router = router.route("/cli", get(|| async { moved("cli/") }));
+        router = router.route("/api", get(|| async { moved("api/") }));
         // Bookmarks of RabbitMQ's page.
         router = router.route("/index.html", get(|| async { moved("./") }));
-        let missing = || async { Failure::missing().into_response() };
+        let missing = |method: Method, uri: Uri| async move {
+            if method == Method::OPTIONS && uri.path() == "/" {
+                return pass_check().await;
+            }
+            Failure::missing().into_response()
+        };
         let router = match config.path.trim_matches('/') {
             "" => router,
             prefix => {
@@ -141,7 +146,10 @@ impl Http {
             };
             let api = Arc::clone(api);
             let handler = move |request: Request| scrape(Arc::clone(&api), scope, request);
-            router = router.route(&format!("{root}{end}"), get(handler));
+            router = router.route(&format!("{root}{end}"), get(handler).options(pass_check));
+        }
+        if root != "/" {
+            router = router.route("/", get(pass_check).options(pass_check));
         }
         let missing = || async { Failure::missing().into_response() };
         Http {
@@ -230,6 +238,11 @@ fn single_sign_on(api: &Arc<Api>) -> Router {
         )
         .route("/oauth/step", post(step))
         .route("/js/oidc-oauth/login-callback.html", get(callback))
+}
+
+/// Answers a load balancer's health check. HAProxy's default is `OPTIONS /`.
+async fn pass_check() -> Response<Body> {
+    empty(200)
 }
 
 /// A 301 redirect to `to`, which may be relative.

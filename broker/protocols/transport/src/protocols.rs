@@ -29,6 +29,7 @@ const HEADER_BYTES: usize = 8;
 const HEALTH_CHECK: HealthCheck = HealthCheck {
     request: *b"AMQP\0\0\0\0",
     answer: *b"AMQP\0\0\x09\x01",
+    full_suffix: b"full",
 };
 
 fn is_amqp_10(header: &[u8]) -> bool {

@@ -27,6 +27,7 @@ fn bad_request(why: impl ToString) -> Refusal {
 
 /// Answers the request, and narrows the connection's `locality` by its headers. Returns the
 /// WebSocket, and the request's user and password. A refusal is an error of the kind `InvalidData`.
+/// An answered health check is an error of another kind.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     protocol: Protocol,
@@ -36,7 +37,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     let (service, is_stomp) = (settings.of(protocol), protocol == Protocol::WebStomp);
     // The port check of a load balancer sends nothing, and is no refused request.
     let first = [stream.read_u8().await?];
-    let request = read_request(&mut first.as_slice().chain(&mut stream)).await;
+    let request = read_request(&mut first.as_slice().chain(&mut stream), &service.path).await;
     let checked = request.and_then(|request| {
         *locality = locality.with_request(request.headers(), &service.origins);
         Ok((respond(&request, service, protocol)?, basic_login(&request)))
@@ -51,6 +52,9 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
             );
             stream.write_all(response.as_bytes()).await?;
             stream.shutdown().await?;
+            if status.is_success() {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
     };
@@ -69,9 +73,34 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     Ok((socket, login))
 }
 
-async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> Result<Request, Refusal> {
+/// Whether `head` is a load balancer's whole request for the root or for the WebSocket's `path`.
+/// A request that has lost its `Upgrade` at a proxy still has other headers of a WebSocket.
+fn is_health_check(head: &[u8], path: &str) -> bool {
+    let Some(head) = head.strip_suffix(b"\r\n\r\n") else {
+        return false;
+    };
+    let head = String::from_utf8_lossy(head);
+    let mut words = head.split(' ');
+    let asks_for_socket =
+        |line: String| line.starts_with("upgrade:") || line.starts_with("sec-websocket-");
+    matches!(words.next(), Some("GET" | "HEAD" | "OPTIONS"))
+        && words.next().is_some_and(|to| to == "/" || to == path)
+        && !head
+            .lines()
+            .map(str::to_ascii_lowercase)
+            .any(asks_for_socket)
+}
+
+/// A health check is refused with the status 200.
+async fn read_request(
+    stream: &mut (impl AsyncRead + Unpin),
+    path: &str,
+) -> Result<Request, Refusal> {
     let (mut stream, mut bytes) = (stream.take(REQUEST_BYTES_MAX), Vec::with_capacity(1024));
     while stream.read_buf(&mut bytes).await.map_err(bad_request)? > 0 {
+        if is_health_check(&bytes, path) {
+            return Err((StatusCode::OK, String::new()));
+        }
         match Request::try_parse(&bytes).map_err(bad_request)? {
             Some((size, request)) if size == bytes.len() => return Ok(request),
             Some(_) => return Err(bad_request("the client sent data before the response")),
