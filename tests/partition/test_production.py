@@ -16,9 +16,10 @@ import pytest
 from harness.federation import until
 from harness.manual import code_blocks, shell_blocks
 from harness.paths import ROOT, TESTS
+from harness.programs import node_modules
 from harness.servers import have
 from harness.switches import missing_tool
-from hosts import Hosts
+from hosts import PROXY_ID, Hosts
 from judge import application_runs
 
 pytestmark = pytest.mark.leveret_only
@@ -73,10 +74,21 @@ def client_settings(output):
     return oslo.strip() + "\n", celery
 
 
+AMQPLIB_ROUND_TRIP = """
+const connection = await connect();
+const channel = await connection.createConfirmChannel();
+const { queue } = await channel.assertQueue("", { exclusive: true });
+channel.sendToQueue(queue, Buffer.from("from amqplib"));
+await channel.waitForConfirms();
+console.log(String((await channel.get(queue)).content));
+await connection.close();
+"""
+
+
 class Clients:
     """An RPC server, its caller, a Celery worker and a sender of tasks, with the settings that `init` has printed."""
 
-    def __init__(self, hosts, stack, output, name):
+    def __init__(self, hosts, stack, output, name, pool="prefork"):
         self.hosts, self.stack, self.calls = hosts, stack, 0
         self.folder = hosts.home(OPERATOR) / name
         (self.folder / "records").mkdir(parents=True)
@@ -88,7 +100,7 @@ class Clients:
         options = json.dumps(dict(settings["oslo_messaging_rabbit"]))
         python = application_runs.ENVIRONMENT / "bin/python"
         server, self.caller = (self.start(role, [*peer, role, options]) for role in ("server", "caller"))
-        self.start("worker", [python, "-m", "celery", "-A", "celery_project", "worker", "--concurrency=1", "--without-mingle"])
+        self.start("worker", [python, "-m", "celery", "-A", "celery_project", "worker", "--concurrency=1", f"--pool={pool}", "--without-mingle"])
         self.sender = self.start("sender", [python, "-m", "celery_project"])
         assert json.loads(server('{"do": "start_server"}')) == {"value": None}
 
@@ -141,6 +153,20 @@ def follow_printed_commands(hosts, output):
     hosts.run(OPERATOR, "\n".join(line for line in output.splitlines() if line.startswith("for host in ")))
 
 
+def set_up(hosts, words, settings=""):
+    """Follows the commands that `init` prints for one node on the operator's host, and returns its output."""
+    application_runs.install()
+    hosts.install_package(OPERATOR)
+    succeeds(hosts, OPERATOR, "leveret ctl check_running")
+    for address in ("::1", hosts.addresses[OPERATOR]):
+        (hosts.folder / address).symlink_to(OPERATOR)
+    output = hosts.run(OPERATOR, f"mkdir /etc/leveret/conf.d && echo '{settings}' >/etc/leveret/conf.d/test.conf && leveret init {words}")
+    follow_printed_commands(hosts, output)
+    hosts.run(OPERATOR, "cp leveret-init/ca.pem /etc/ssl/leveret-ca.pem && cp leveret-init/haproxy.cfg /etc/haproxy && systemctl restart haproxy")
+    succeeds(hosts, OPERATOR, "leveret ctl await_startup && leveret ctl list_users | grep admin")
+    return output
+
+
 @pytest.mark.timeout(900)
 def test_installation_from_the_manual_survives_each_node_and_grows(hosts):
     application_runs.install()
@@ -161,6 +187,7 @@ def test_installation_from_the_manual_survives_each_node_and_grows(hosts):
 
     hosts.run(OPERATOR, fronts)
     succeeds(hosts, OPERATOR, f"exec 3<>/dev/tcp/{PROXY}/5670")
+    assert f"Uid:\t{PROXY_ID}" in hosts.run(PROXY, "cat /proc/$(cat /var/lib/haproxy.pid)/status")
     await_scrapes(hosts, NODES)
     rules = [rule for group in prometheus(hosts, "rules")["groups"] for rule in group["rules"]]
     assert rules and not [rule for rule in rules if rule["health"] == "err" or rule.get("state") == "firing"]
@@ -189,7 +216,7 @@ def test_installation_from_the_manual_survives_each_node_and_grows(hosts):
 
     with ExitStack() as stack:
         without_proxy = hosts.run(OPERATOR, f"cp -a leveret-init copy && leveret init --dir copy --remove {PROXY}")
-        clients = Clients(hosts, stack, without_proxy, "direct")
+        clients = Clients(hosts, stack, without_proxy.replace("PASSWORD", password), "direct")
         clients.work()
         for name in NODES:
             with failed(hosts, name, signal.SIGKILL):
@@ -200,6 +227,7 @@ def test_installation_from_the_manual_survives_each_node_and_grows(hosts):
     hosts.run(OPERATOR, fronts)
     await_scrapes(hosts, [*NODES, ADDED])
 
+    follow_printed_commands(hosts, hosts.run(OPERATOR, f"leveret init --proxy {MONITOR}"))
     follow_printed_commands(hosts, hosts.run(OPERATOR, renew))
     for name in (*NODES, ADDED):
         renewed = (hosts.home(OPERATOR) / f"leveret-init/hosts/{name}/server.pem").read_text()
@@ -217,3 +245,42 @@ def test_host_and_proxy_may_be_ipv6_addresses(hosts):
     succeeds(hosts, OPERATOR, "exec 3<>/dev/tcp/::1/5670")
     for address in ("[::1]:5670", "[::1]:5671"):
         assert hosts.run(OPERATOR, shell_blocks(PAGE)[-1].replace(f"{PROXY}:5670", address)).endswith("Hello, world\n")
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("form", [OPERATOR, f"{OPERATOR} --proxy localhost=127.0.0.1", "::1", "::1 --proxy ::1"])
+def test_printed_settings_of_a_service_work_and_pass_the_checklist(hosts, form):
+    output = set_up(hosts, f"{form} --service nova")
+    (create,) = [line for line in output.splitlines() if line.startswith("for name in ")]
+    hosts.run(OPERATOR, create)
+    assert [row["vhost"] for row in listed(hosts, OPERATOR, "list_user_permissions nova")] == ["nova"]
+
+    home = hosts.home(OPERATOR)
+    (home / "node_modules").symlink_to(node_modules("amqplib"))
+    (home / "client.mjs").write_text(output[output.index("// amqplib") : output.index("# Spring Boot")] + AMQPLIB_ROUND_TRIP)
+    succeeds(hosts, OPERATOR, "node client.mjs | grep -x 'from amqplib'")
+    with ExitStack() as stack:
+        Clients(hosts, stack, output, "nova").work()
+        assert {(row["user"], row["vhost"]) for row in listed(hosts, OPERATOR, "list_connections user vhost")} == {("nova", "nova")}
+        checklist = json.loads(hosts.attempt(OPERATOR, "leveret ctl doctor --production --formatter json").stdout)["checklist"]
+    assert {line["name"] for line in checklist if line["fault"]} <= {"nodes", "host_names", "disk_speed", "supervisor", "metrics", "backup"}, checklist
+
+    hosts.run(OPERATOR, "leveret ctl change_password nova changed")
+    hosts.attempt(OPERATOR, create)
+    hosts.run(OPERATOR, "leveret ctl authenticate_user nova changed")
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("pool", ["prefork", "solo"])
+def test_celery_runs_long_and_late_tasks_once(hosts, pool):
+    output = set_up(hosts, OPERATOR, "consumer_timeout = 1000\nheartbeat = 1")
+    with ExitStack() as stack:
+        clients = Clients(hosts, stack, output, pool, pool)
+        clients.work()
+        for name, arguments in ("late", """'["late", 0]' --countdown 5"""), ("long", """'["long", 8]'"""):
+            call = f"{application_runs.ENVIRONMENT}/bin/python -m celery --config celeryconfig call count_run --args {arguments}"
+            hosts.run(OPERATOR, f"cd {pool} && {call}")
+            until((clients.folder / "records" / name).exists, f"the {name} task has started")
+        until(lambda: not any(row["messages"] for row in listed(hosts, OPERATOR, "list_queues name messages")), "the tasks are acked")
+        assert [(clients.folder / "records" / name).read_text() for name in ("late", "long")] == ["x", "x"]
+        clients.work()

@@ -113,6 +113,11 @@ BAD = {
     ("mq1", "--proxy=lb=0.0.0.0/0"): "forge",
     ("mq1", "--remove=mq9"): "no such host",
     ("mq1", "--cert=missing.pem", "--ca=missing.pem"): "missing.pem",
+    ("mq1", "--forget=mq1"): "no removed host",
+    ("mq1", "--service=admin"): "reserved",
+    ("mq1", "--service=../nova"): "begins with a letter",
+    ("mq1", "--service=no va"): "begins with a letter",
+    ("mq1", "--service=nova", "--service=nova"): "named twice",
     (): "name the hosts",
 }
 
@@ -142,8 +147,39 @@ def test_second_run_changes_only_what_is_asked(leveret, folder, authority):
     for name in ("hosts/mq1.example/leveret.conf", "haproxy.cfg", "prometheus/prometheus.yml"):
         assert "mq4.example" in (folder / name).read_text()
 
-    assert "forget_cluster_node leveret@mq4.example" in leveret("init", "--remove=mq4.example")
+    output = leveret("init", "--remove=mq4.example")
+    assert "forget_cluster_node leveret@mq4.example" in output and "mq4.example keeps its copy of the secrets" in output
+    assert "restart HAProxy" in output and "--forget mq4.example" in output
     assert changed(folder, before) == {f"hosts/{host}/server.pem" for host in HOSTS}
+    # A client may still list the removed host first.
+    leveret("init", "--renew")
+    assert verifies(folder, HOSTS[0], "mq4.example")
+    leveret("init", "--forget=mq4.example")
+    assert not verifies(folder, HOSTS[0], "mq4.example") and verifies(folder, HOSTS[0], HOSTS[1])
+
+
+def test_only_the_run_that_generates_a_password_prints_it(leveret, folder):
+    first, service = leveret("init", *HOSTS), leveret("init", "--service=nova")
+    app, nova = ((folder / f"{user}-password").read_text().strip() for user in ("app", "nova"))
+    assert app in first and f"rabbit://nova:{nova}@mq1.example:5671," in service and app not in service
+    assert stat.S_IMODE((folder / "nova-password").stat().st_mode) == 0o600 and not list(folder.glob("hosts/*/nova*"))
+    for word, user in ("--renew", "app"), ("mq4.example", "app"), ("--service=nova", "nova"):
+        output = leveret("init", word)
+        assert app not in output and nova not in output and f"rabbit://{user}:PASSWORD@" in output
+
+
+def test_certificate_for_a_local_proxy_has_the_address_that_kombu_dials(leveret, folder):
+    leveret("init", "mq1")
+    assert not verifies(folder, "mq1", "127.0.0.1")
+    leveret("init", "--proxy=localhost=10.1.0.0/24")
+    assert verifies(folder, "mq1", "127.0.0.1")
+
+
+def test_haproxy_gives_up_root_follows_dns_and_takes_the_planned_connections(leveret, folder):
+    leveret("init", *HOSTS, "192.0.2.4", PROXY)
+    text = (folder / "haproxy.cfg").read_text()
+    assert "    user haproxy\n" in text and "    maxconn 80000\n" in text
+    assert re.findall(r"server \S+ (\S+):5671 .* resolvers dns", text) == HOSTS
 
 
 def test_certificate_that_expires_soon_is_renewed_unasked(pytestconfig, leveret, folder):
@@ -165,7 +201,7 @@ def test_edited_files_stay_until_force_and_secrets_always(leveret, folder):
     for _ in range(2):
         output = leveret("init", "mq4.example", "--renew")
         assert {(folder / name).read_text() for name in edited} == {"# edited\n"}
-        assert "key of mq2.example was edited" in output and "app:p%40ss%2Fword@" in output
+        assert "key of mq2.example was edited" in output and "ss/word" not in output and "ss%2Fword" not in output
     assert {path.name for path in folder.rglob("*.new")} == {"leveret.conf.new", "haproxy.cfg.new"}
     assert (folder / "hosts/mq1.example/app-password").read_text() == "p@ss/word\n"
 

@@ -15,7 +15,14 @@ def write_record(number: int) -> None:
     (Path(os.environ["RECORDS"]) / str(number)).touch()
 
 
+def count_run(name: str, seconds: float) -> None:
+    with (Path(os.environ["RECORDS"]) / name).open("a") as runs:
+        runs.write("x")
+    time.sleep(seconds)
+
+
 record = app.task(write_record, name="record")
+app.task(count_run, name="count_run")
 
 
 if __name__ == "__main__":

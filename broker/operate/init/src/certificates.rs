@@ -39,14 +39,18 @@ pub(crate) fn plan(
     is_renewal: bool,
 ) -> Result<Vec<String>, String> {
     let mut notes = Vec::new();
-    let has_new_names = before.names() != after.names();
+    let has_new_names = before.certified_names() != after.certified_names();
+    let has_new_proxy = after
+        .proxies
+        .iter()
+        .any(|proxy| !before.names().contains(&proxy.name));
     let mut due = Vec::new();
     for host in &after.hosts {
         let certificate = host.file(CERTIFICATE_FILE);
         let key = host.file(KEY_FILE);
         let is_missing = folder.read(&certificate)?.is_none() || folder.read(&key)?.is_none();
         let is_outdated = match after.own_files {
-            Some(_) => has_new_names,
+            Some(_) => has_new_names || has_new_proxy,
             None => has_new_names || expires_within(&folder.path(&certificate), RENEWAL_PERIOD),
         };
         // A certificate and its key change together.
@@ -122,11 +126,8 @@ fn issue(
     folder.put(CA_FILE, &ca, Access::Public)?;
 
     // kombu verifies every host of a list by the name of the first one that it has tried. Each
-    // certificate therefore has all names. `localhost` is for the tools on the node's host.
-    let mut names = Vec::from_iter(installation.names().iter().map(Host::to_string));
-    if !names.iter().any(|name| name == "localhost") {
-        names.push("localhost".to_owned());
-    }
+    // certificate therefore has all names.
+    let names = installation.certified_names();
     let issuer = Issuer::new(authority, ca_key);
     for host in hosts {
         let key_file = host.file(KEY_FILE);
@@ -233,6 +234,23 @@ fn copy(
             notes.push(format!(
                 "{} does not name all hosts. oslo.messaging and Celery verify each host by the \
                  first one's name, so they cannot fail over to {host}.",
+                certificate.display()
+            ));
+        }
+        let is_local = |name: &Host| name.as_str() == "localhost";
+        if installation.names().iter().any(is_local) && is_unnamed(&Host::parse("127.0.0.1")?) {
+            notes.push(format!(
+                "{} does not name 127.0.0.1. oslo.messaging and Celery verify `localhost` by that \
+                 address, so they cannot connect.",
+                certificate.display()
+            ));
+        }
+        let mut former = installation.former_names.iter();
+        if let Some(name) = former.find(|name| is_unnamed(name)) {
+            notes.push(format!(
+                "{} does not name the removed {name}, and so locks out the clients that list \
+                 {name} first. Change their settings before you copy it, and then run again with \
+                 --forget {name}.",
                 certificate.display()
             ));
         }

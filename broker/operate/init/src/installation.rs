@@ -1,6 +1,6 @@
 //! The operator's choices, which each run adds to.
 
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,10 @@ const NAMES_MAX: usize = 64;
 pub(crate) struct Installation {
     pub hosts: Vec<Host>,
     pub proxies: Vec<Proxy>,
+    /// The removed hosts and proxies. The certificates keep naming them, because a client that
+    /// lists one first verifies all other hosts by that name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_names: Vec<Host>,
     /// Set if the certificates do not come from the installation's CA.
     pub own_files: Option<OwnFiles>,
 }
@@ -93,6 +97,19 @@ impl Installation {
         }
         self.hosts.retain(|host| !names.contains(host));
         self.proxies.retain(|proxy| !names.contains(&proxy.name));
+        let removed = known.into_iter().filter(|name| names.contains(name));
+        self.former_names.extend(removed);
+        Ok(())
+    }
+
+    /// Takes the names of removed hosts and proxies out of the certificates.
+    pub fn forget(&mut self, names: &[Host]) -> Result<(), String> {
+        if let Some(name) = names.iter().find(|name| !self.former_names.contains(name)) {
+            return Err(format!(
+                "--forget {name}: no removed host or proxy has this name"
+            ));
+        }
+        self.former_names.retain(|name| !names.contains(name));
         Ok(())
     }
 
@@ -135,7 +152,29 @@ impl Installation {
         if self.hosts.len().max(self.proxies.len()) > NAMES_MAX {
             return Err(too_many());
         }
+        let current = self.names();
+        self.former_names.retain(|name| !current.contains(name));
+        if self.former_names.len() > NAMES_MAX {
+            return Err(format!(
+                "the certificates keep at most {NAMES_MAX} removed names. Drop some with --forget"
+            ));
+        }
         Ok(())
+    }
+
+    /// The names that a certificate of the installation's CA has, in alphabetical order.
+    pub fn certified_names(&self) -> Vec<String> {
+        let names = self.names().into_iter().chain(self.former_names.clone());
+        let mut names = Vec::from_iter(names.map(|name| name.to_string()));
+        // kombu dials `localhost` as 127.0.0.1, and verifies that address.
+        if names.iter().any(|name| name == "localhost") {
+            names.push(Ipv4Addr::LOCALHOST.to_string());
+        }
+        // For the tools on the node's host.
+        names.push("localhost".to_owned());
+        names.sort_unstable();
+        names.dedup();
+        names
     }
 
     /// The names of all hosts and proxies.

@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - A run that fails changes nothing, and the next run completes one that was killed.
-//! - A secret is generated once. An edited file is replaced only with `--force`.
+//! - A secret is generated once, and only that run may print it.
+//! - An edited file is replaced only with `--force`.
 //! - Every name is validated before it enters a path, a generated file or a printed command.
 //!
 //! The crate connects to no host, and no node uses it.
@@ -13,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod certificates;
+mod clients;
 mod folder;
 mod installation;
 mod name;
@@ -26,9 +28,10 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_ctl::options::{flag, option};
 
+use crate::clients::Login;
 use crate::folder::{Access, Folder};
 use crate::installation::{Installation, OwnFiles, Proxy};
-use crate::name::Host;
+use crate::name::{Host, Service};
 
 /// The folder that `--dir` names by default.
 const DEFAULT_DIR: &str = "leveret-init";
@@ -47,6 +50,7 @@ pub fn command() -> Command {
   leveret init 10.0.0.11 10.0.0.12 10.0.0.13 --proxy lb.example=10.0.0.10
   leveret init mq1 mq2 mq3 --cert 'pki/{host}.pem' --key 'pki/{host}.key' --ca pki/ca.pem
   leveret init mq4.example
+  leveret init --service nova --service billing
   leveret init --renew",
         )
         .arg(
@@ -61,6 +65,11 @@ pub fn command() -> Command {
                 .action(ArgAction::Append)
                 .value_parser(Proxy::parse),
         )
+        .arg(
+            option("service", "NAME", "Prints the commands that give a service its own user and virtual host, and its settings; may be repeated")
+                .action(ArgAction::Append)
+                .value_parser(Service::parse),
+        )
         .arg(path("dir", "DIR", "The folder to write").default_value(DEFAULT_DIR))
         .arg(path("cert", "FILE", "Your own certificate, instead of one from a new CA. {host} in the path stands for each host").requires("ca"))
         .arg(path("key", "FILE", "Its unencrypted key, also with {host} [default: in the certificate's file]").requires("cert"))
@@ -68,6 +77,11 @@ pub fn command() -> Command {
         .arg(flag("renew", "Issues new certificates, or reads your own again"))
         .arg(
             option("remove", "NAME", "Removes a host or a proxy from the files; may be repeated")
+                .action(ArgAction::Append)
+                .value_parser(Host::parse),
+        )
+        .arg(
+            option("forget", "NAME", "Takes a removed name out of the certificates, once no client lists it; may be repeated")
                 .action(ArgAction::Append)
                 .value_parser(Host::parse),
         )
@@ -93,6 +107,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, String> {
     let before = folder.installation().clone();
     let mut after = before.clone();
     after.remove(&hosts("remove"))?;
+    after.forget(&hosts("forget"))?;
     after.add(&hosts("hosts"), &proxies)?;
     if let Some((certificate, ca)) = path("cert").zip(path("ca")) {
         after.own_files = Some(OwnFiles::new(&certificate, path("key").as_deref(), &ca)?);
@@ -100,11 +115,19 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, String> {
 
     let renews = matches.get_flag("renew") || matches.contains_id("cert");
     let mut notes = certificates::plan(&mut folder, &before, &after, renews)?;
-    let app_password = plan_files(&mut folder, &before, &after)?;
+    let app = plan_files(&mut folder, &before, &after)?;
+    let services = plan_services(&mut folder, matches)?;
     let outcome = folder.commit(&after)?;
     notes.extend(outcome.notes);
-    let mut text = report::steps(&dir, &before, &after, &outcome.changed);
-    text.push_str(&report::client_settings(&after, &app_password));
+    let mut text = report::steps(&dir, &before, &after, &services, &outcome.changed);
+    let logins = if services.is_empty() {
+        vec![app]
+    } else {
+        services
+    };
+    for login in &logins {
+        text += &clients::settings(&dir, &after, login);
+    }
     // The files are written, so a closed pipe must not change the exit code.
     let _ = std::io::stdout().write_all(text.as_bytes());
     for note in notes.iter().chain(&report::size_note(&after)) {
@@ -113,15 +136,15 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Plans all files but the certificates. Returns the password of the applications' user.
+/// Plans all files but the certificates. Returns the login of the applications' user.
 fn plan_files(
     folder: &mut Folder,
     before: &Installation,
     after: &Installation,
-) -> Result<String, String> {
+) -> Result<Login, String> {
     let cookie = random_secret(folder, COOKIE_FILE)?;
     let admin_password = random_secret(folder, ADMIN_PASSWORD_FILE)?;
-    let app_password = random_secret(folder, APP_PASSWORD_FILE)?;
+    let (app, app_password) = plan_login(folder, "app", "/")?;
     for host in &after.hosts {
         let configuration = templates::node(after, host);
         folder.put(&host.file("leveret.conf"), &configuration, Access::Private)?;
@@ -148,7 +171,33 @@ fn plan_files(
     ] {
         folder.put(name, text, Access::Public)?;
     }
-    Ok(app_password)
+    Ok(app)
+}
+
+/// Plans the password of each service that the command line names.
+fn plan_services(folder: &mut Folder, matches: &ArgMatches) -> Result<Vec<Login>, String> {
+    let mut logins = Vec::<Login>::new();
+    for service in matches.get_many::<Service>("service").unwrap_or_default() {
+        let name = service.as_str();
+        if logins.iter().any(|login| login.user == name) {
+            return Err(format!("the service {name} is named twice"));
+        }
+        logins.push(plan_login(folder, name, name)?.0);
+    }
+    Ok(logins)
+}
+
+/// Plans a user's password file. Also returns the password in it.
+fn plan_login(folder: &mut Folder, user: &str, vhost: &str) -> Result<(Login, String), String> {
+    let mut login = Login {
+        user: user.to_owned(),
+        vhost: vhost.to_owned(),
+        new_password: None,
+    };
+    let is_new = folder.read(&login.file())?.is_none();
+    let password = random_secret(folder, &login.file())?;
+    login.new_password = is_new.then(|| password.clone());
+    Ok((login, password))
 }
 
 /// The one line of the file `name`, which a first run fills with 192 random bits.

@@ -102,6 +102,35 @@ impl fmt::Display for Host {
     }
 }
 
+/// The name of a service, which is also that of its user and of its virtual host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Service(String);
+
+impl Service {
+    /// Parses a name. The error says what is wrong, and does not repeat `text`.
+    pub fn parse(text: &str) -> Result<Service, String> {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
+        let is_valid = text.len() <= LABEL_BYTES_MAX
+            && text.starts_with(|c: char| c.is_ascii_lowercase())
+            && text.chars().all(is_allowed);
+        if !is_valid {
+            return Err(
+                "a service's name begins with a letter, and has at most 63 lower-case \
+                        letters, digits, hyphens and underscores"
+                    .to_owned(),
+            );
+        }
+        if matches!(text, "admin" | "app" | "guest") {
+            return Err("this name is reserved for another user".to_owned());
+        }
+        Ok(Service(text.to_owned()))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
 /// An IP address, or a network as `address/prefix`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String")]

@@ -8,10 +8,27 @@ pub(crate) const NODE_PORT: u16 = 5671;
 /// HAProxy's port in the packaged file. It differs from a node's, so that they can share a host.
 pub(crate) const PROXY_PORT: u16 = 5670;
 const METRICS_PORT: u16 = 15691;
+/// The first `max-bytes` of each virtual host.
+pub(crate) const VHOST_BYTES: u64 = 10_000_000_000;
+/// The connections of a node in docs/operate/sizing.md.
+const NODE_CONNECTIONS: usize = 20_000;
 
 /// Prometheus's alert rules.
 pub(crate) const ALERTS: &str = include_str!("../../../packaging/leveret-alerts.yml");
 const HAPROXY: &str = include_str!("../../../packaging/haproxy.cfg");
+
+const RESOLVERS: &str = "\
+# A name has two servers below. HAProxy looks the first up at its start, also in /etc/hosts and in the search domains.
+# The second follows DNS while HAProxy runs, and stays unused if DNS does not know the name.
+resolvers dns
+    parse-resolv-conf
+    timeout resolve 5s
+    # An outage of DNS must not disconnect the clients, so the last address stays.
+    hold nx 7d
+    hold refused 7d
+    hold timeout 7d
+    hold other 7d
+";
 
 /// A node's `leveret.conf`.
 pub(crate) fn node(installation: &Installation, host: &Host) -> String {
@@ -45,6 +62,8 @@ ssl_options.cacertfile = /etc/leveret/ca.pem
 ssl_options.certfile = /etc/leveret/server.pem
 ssl_options.keyfile = /etc/leveret/server.key
 listeners.ssl.default = {NODE_PORT}
+# Finds the dead host of a client that sends no heartbeats.
+tcp_listen_options.keepalive = true
 
 # The web page and the HTTP API.
 management.ssl.ip = ::
@@ -62,6 +81,11 @@ default_user = admin
 default_pass = $(<admin-password)
 default_users.app.password = $(<app-password)
 default_users.app.vhost_pattern = ^/$
+
+# Above this backlog, the publishers of a new cluster wait. No message is dropped.
+# Change it later with `leveret ctl set_vhost_limits`.
+default_limits.vhosts.init.pattern = ^/$
+default_limits.vhosts.init.max_bytes = {VHOST_BYTES}
 {proxies}"
     )
 }
@@ -83,9 +107,18 @@ pub(crate) fn haproxy(installation: &Installation) -> String {
     let is_ipv6_name = |name: &Host| name.address().is_some_and(|address| address.is_ipv6());
     let has_ipv6 = proxy_networks(installation).any(Network::is_ipv6)
         || installation.names().iter().any(is_ipv6_name);
+    let has_names = installation
+        .hosts
+        .iter()
+        .any(|host| host.address().is_none());
     for line in HAPROXY.lines().skip_while(|line| line.starts_with('#')) {
         match line.split_whitespace().next() {
             Some("server") => {}
+            Some("maxconn") => {
+                let connections = installation.hosts.len().max(3) * NODE_CONNECTIONS;
+                text += &format!("    maxconn {connections}\n");
+            }
+            Some("frontend") if has_names => text += &format!("{RESOLVERS}\n{line}\n"),
             Some("bind") if has_ipv6 => text += &format!("    bind :::{PROXY_PORT} v4v6\n"),
             _ => text += &format!("{line}\n"),
         }
@@ -93,6 +126,12 @@ pub(crate) fn haproxy(installation: &Installation) -> String {
     for host in &installation.hosts {
         let address = host.bracketed();
         text += &format!("    server {host} {address}:{NODE_PORT} check\n");
+        if host.address().is_none() {
+            text += &format!(
+                "    server {host}_dns {host}:{NODE_PORT} check init-addr none resolvers dns \
+                 resolve-prefer ipv4\n"
+            );
+        }
     }
     text
 }
