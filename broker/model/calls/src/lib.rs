@@ -31,7 +31,8 @@ mod view;
 
 pub use call::{CallReport, Outcome};
 pub use conventions::{
-    is_celery_control, is_for_notifications, is_oslo_fanout, is_routine_missing_exchange,
+    celery_eta_s, is_celery_control, is_for_notifications, is_oslo_connection, is_oslo_fanout,
+    is_routine_missing_exchange,
 };
 pub use durations::{Buckets, Quantiles};
 pub use feed::{Cursor, Feed};
