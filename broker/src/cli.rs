@@ -339,10 +339,16 @@ fn run(
     ephemeral: Option<&Ephemeral>,
 ) -> Result<ExitCode, String> {
     crate::server::end_first_process_on_signals()?;
-    let mut loaded = load(config, overrides)?;
-    if let Some(port) = port {
-        set_port(&mut loaded, port)?;
-    }
+    let (file, overrides) = (config.map(Path::to_owned), overrides.to_vec());
+    let read = move || -> Result<_, String> {
+        let mut loaded = load(file.as_deref(), &overrides)?;
+        if let Some(port) = port {
+            set_port(&mut loaded, port)?;
+        }
+        Ok((loaded, None))
+    };
+    let (loaded, _) = read()?;
+    crate::reload::set_source(Box::new(read));
     crate::data_location::check_given_dir(&loaded.node.data_dir)?;
     crate::server::run_loaded_as(loaded, ephemeral)
 }

@@ -30,14 +30,15 @@
 //! - [`cli`]: the command line of the `leveret` binary.
 //! - `local_cluster`: runs a cluster on one machine.
 //! - `rabbitmq_server`: starts a node from RabbitMQ's files and variables.
-//! - [`server`]: listeners, signals, start and stop.
+//! - [`server`]: signals, start and stop.
 //! - [`management`]: the node's side of the HTTP API.
 //! - [`admin`]: the node's side of `leveret ctl`.
 //! - `deployment`: finds out which program has started the process.
 //! - `doctor`: gathers the facts for a diagnosis.
 //! - `status`: the reports of this node and of its peers.
 //! - `shovels`: runs the shovels that are placed on this node.
-//! - `listeners`: opens the listeners of HTTP and of the optional protocols.
+//! - `reload`: applies a changed configuration.
+//! - `listeners`: opens, changes and closes all listeners.
 //! - `logging`: the log's outputs and formats.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -53,6 +54,7 @@ mod local_cluster;
 mod logging;
 pub mod management;
 mod rabbitmq_server;
+mod reload;
 pub mod server;
 mod shovels;
 mod status;

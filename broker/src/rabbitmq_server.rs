@@ -11,6 +11,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_config::{Config, Consequence, Ignored, ListenAddr, ListenHost};
@@ -60,7 +61,11 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
     if detached {
         return detach();
     }
-    plugins.install();
+    Arc::new(plugins).install();
+    crate::reload::set_source(Box::new(move || {
+        let (config, plugins) = configure(&Environment::read()?, is_child, Files::Leave)?;
+        Ok((config, Some(Arc::new(plugins))))
+    }));
     crate::server::run_loaded(config)
 }
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from harness.authority import Authority
 from harness.options import address
+from harness.reloading import FromFile
 from harness.servers import free_port, have
 from harness.switches import missing_tool
 from wire import DEADLINE_S, Wire
@@ -80,3 +81,17 @@ def tls_server(launch, authority):
     yield start
     for server in servers:
         server.close()
+
+
+@pytest.fixture(scope="module")
+def shared_node(pytestconfig, tmp_path_factory):
+    node = FromFile(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("reloaded"), {}).start()
+    yield node
+    node.close()
+
+
+@pytest.fixture
+def reloadable(shared_node):
+    """A running node with a configuration file, which gets its first settings back after the test."""
+    yield shared_node
+    shared_node.reload({})

@@ -1,5 +1,6 @@
 """RabbitMQ's files and variables decide who can log in to the real binary."""
 
+import json
 import os
 import subprocess
 import time
@@ -7,6 +8,7 @@ from contextlib import contextmanager
 
 import pika
 import pytest
+from harness.logins import listens
 from harness.management import Api
 from harness.options import kind
 from harness.servers import free_port, serves
@@ -137,3 +139,22 @@ def test_log_directory_is_created(node):
     files = {"rabbitmq.conf": "log.file = main.log", "advanced.config": '[{rabbit, [{log_root, "absent"}]}].'}
     with node.process(files, {}):
         node.wait_for(lambda: serves(node.port) and (node.root / "absent/main.log").exists())
+
+
+def test_reload_reads_rabbitmqs_files(node):
+    def reload():
+        command = ["rabbitmqctl", "--quiet", "--formatter", "json", "reload_config"]
+        environment = {"SYS_PREFIX": str(node.root), "HOME": str(node.root), "RABBITMQ_NODENAME": "a@localhost"}
+        result = json.loads(subprocess.check_output(command, executable=node.binary, env=environment, timeout=DEADLINE_S))
+        return result["applied"], result["need_restart"]
+
+    first, second = free_port(), free_port()
+    files = {"rabbitmq.conf": f"web_mqtt.tcp.ip = 127.0.0.1\nweb_mqtt.tcp.port = {first}\n", "enabled_plugins": "[rabbitmq_event_exchange].\n"}
+    variables = {"RABBITMQ_ERLANG_COOKIE": "a-cookie-of-this-test", "RABBITMQ_DIST_PORT": str(free_port())}
+    with node.process({**files, "conf.d/peers.conf": "distribution.listener.interface = 127.0.0.1\n"}, variables):
+        assert node.logins() == ["guest"]
+        assert reload() == ([], [])
+        (node.etc / "advanced.config").write_text("[{rabbit, [{heartbeat, 7}]}].\n")
+        (node.etc / "conf.d/moved.conf").write_text(f"web_mqtt.tcp.port = {second}\n")
+        assert reload() == (["heartbeat", "web_mqtt.tcp.port"], [])
+        assert listens(second) and not listens(first)

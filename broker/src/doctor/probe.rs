@@ -100,7 +100,7 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Probe {
         file_problems: leveret_tls::status().problems,
         setup: Some(super::production::setup(node, &remote)),
         starved_of_bytes: is_starved.then_some(config.journal.segment_size_bytes),
-        weak_cookie: cookie_weakness(config).map(|weakness| match weakness {
+        weak_cookie: cookie_weakness(&config).map(|weakness| match weakness {
             Weakness::WellKnown => WeakCookie::WellKnown,
             Weakness::Short => WeakCookie::Short,
         }),

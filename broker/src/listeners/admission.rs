@@ -2,7 +2,7 @@
 
 use leveret_config::{Ignored, Protocol};
 use leveret_doctor::service::Barrier;
-use leveret_net::{FailedHandshakes, Full, Gate, ListenError, Listeners};
+use leveret_net::{FailedHandshakes, Full, Gate};
 use leveret_node::Node;
 use litemap::LiteMap;
 use parking_lot::Mutex;
@@ -12,8 +12,7 @@ use parking_lot::Mutex;
 struct Gates(Mutex<LiteMap<Protocol, Result<Gate, String>>>);
 
 /// Records an attempt to open the listeners of a protocol.
-pub(crate) fn record(node: &Node, protocol: Protocol, bound: Result<&Listeners, &ListenError>) {
-    let gate = bound.map(Listeners::gate).map_err(ToString::to_string);
+pub(crate) fn record(node: &Node, protocol: Protocol, gate: Result<Gate, String>) {
     node.extension::<Gates>().0.lock().insert(protocol, gate);
 }
 

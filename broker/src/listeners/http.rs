@@ -4,18 +4,15 @@
 //! its plugin is enabled, and then on all interfaces.
 
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
 use leveret_config::{Config, ExplicitAddress, HttpConfig, ListenerSettings};
-use leveret_host::sync::WaitMutex;
-use leveret_management::{CONNECTIONS_MAX, Http};
+use leveret_management::{Api, CONNECTIONS_MAX, Http};
 use leveret_net::{Listeners, Serving};
-use leveret_node::Node;
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
-use super::plugin_list::{self, PluginList};
+use super::plugin_list::PluginList;
 
 /// How long a client may read nothing of a response. The whole response stays in memory until then,
 /// and metrics need no login.
@@ -30,6 +27,7 @@ pub(crate) fn listener(
     let mut net = config.net.clone();
     net.tcp_listeners = http.tcp_listener().into_iter().collect();
     net.tls_listeners = http.tls_listener().into_iter().collect();
+    net.unix = http.unix.clone();
     let connections_max = connections_max.unwrap_or(CONNECTIONS_MAX);
     net.connection_max = Some(connections_max.min(CONNECTIONS_MAX));
     net.tcp.unread_timeout_ms = Some(UNREAD_TIMEOUT_MS);
@@ -59,22 +57,53 @@ pub(crate) fn apply_plugin(
 }
 
 /// The HTTP API or the metrics endpoint.
-#[derive(Clone)]
-pub(crate) struct Endpoint {
-    /// The first word of its keys.
-    pub(crate) family: &'static str,
-    /// RabbitMQ's name for its listener without TLS.
-    pub(crate) protocol: &'static str,
-    pub(crate) http: HttpConfig,
-    pub(crate) explicit: ExplicitAddress,
-    pub(crate) connections_max: Option<u64>,
-    pub(crate) service: Http,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Endpoint {
+    Api,
+    Metrics,
 }
 
 impl Endpoint {
+    /// RabbitMQ's name for a listener.
+    pub(super) fn protocol(self, tls: bool) -> &'static str {
+        match (self, tls) {
+            (Endpoint::Api, false) => "http",
+            (Endpoint::Api, true) => "https",
+            (Endpoint::Metrics, false) => "http/prometheus",
+            (Endpoint::Metrics, true) => "https/prometheus",
+        }
+    }
+
+    /// The first word of its keys, its settings, and which of them are given.
+    fn keys(self, config: &Config) -> (&'static str, &HttpConfig, ExplicitAddress) {
+        match self {
+            Endpoint::Api => ("management", &config.management, config.explicit.management),
+            Endpoint::Metrics => ("prometheus", &config.prometheus, config.explicit.prometheus),
+        }
+    }
+
+    /// The settings of its listeners, if it has any.
+    pub(super) fn listener(
+        self,
+        config: &Config,
+        plugins: Option<&PluginList>,
+    ) -> Option<ListenerSettings> {
+        let (family, http, explicit) = self.keys(config);
+        let mut http = http.clone();
+        if let Some(plugins) = plugins {
+            apply_plugin(explicit, family, plugins, &mut http);
+        }
+        let connections_max = match self {
+            Endpoint::Api => config.restrictions.api.connections_max,
+            Endpoint::Metrics => config.restrictions.metrics_connections_max,
+        };
+        let listens = http.port.or(http.tls_port).is_some() || http.unix.path.is_some();
+        listens.then(|| listener(config, &http, connections_max))
+    }
+
     /// Whether nothing but the defaults asks for this endpoint.
-    fn is_default(&self) -> bool {
-        let http = &self.http;
+    pub(super) fn is_default(self, config: &Config) -> bool {
+        let (_, http, explicit) = self.keys(config);
         let is_like = |default: &HttpConfig| {
             http.tcp_listener() == default.tcp_listener()
                 && http.path == default.path
@@ -83,142 +112,52 @@ impl Endpoint {
         let defaults = Config::default();
         (is_like(&defaults.management) || is_like(&defaults.prometheus))
             && http.tls_port.is_none()
-            && self.explicit == ExplicitAddress::default()
+            && http.unix.path.is_none()
+            && explicit == ExplicitAddress::default()
+    }
+}
+
+/// The services behind the HTTP listeners.
+pub(crate) struct HttpServices {
+    /// The runtime of their sockets and tasks; `None` is that of AMQP.
+    pub(super) runtime: Option<Handle>,
+    api: Arc<Api>,
+    /// By [`Endpoint`].
+    current: [watch::Sender<Http>; 2],
+}
+
+fn routes(api: &Arc<Api>, config: &Config) -> [Http; 2] {
+    [
+        Http::api(api, &config.management),
+        Http::metrics(api, &config.prometheus),
+    ]
+}
+
+impl HttpServices {
+    pub(crate) fn new(api: Arc<Api>, config: &Config, runtime: Option<Handle>) -> HttpServices {
+        HttpServices {
+            runtime,
+            current: routes(&api, config).map(watch::Sender::new),
+            api,
+        }
     }
 
-    /// Closes the `previous` listeners and opens this endpoint's, in a task of `runtime`. Blocks.
-    fn open(
-        &self,
-        node: &Node,
-        runtime: &Handle,
-        previous: Option<Serving>,
-    ) -> Result<Serving, String> {
-        let settings = listener(node.config(), &self.http, self.connections_max);
-        let log = Arc::clone(node.base().refusal_log());
-        let service = self.service.clone();
-        let (sender, receiver) = std::sync::mpsc::channel();
-        leveret_host::spawn_on(runtime, async move {
-            if let Some(previous) = previous {
-                previous.stop().await;
+    /// Serves further requests with `config`, which the node has already taken.
+    pub(super) fn follow(&self, config: &Config) {
+        for (current, service) in self.current.iter().zip(routes(&self.api, config)) {
+            current.send_replace(service);
+        }
+    }
+
+    pub(super) fn accept(&self, endpoint: Endpoint, listeners: &Listeners) -> Serving {
+        let _context = self.runtime.as_ref().map(Handle::enter);
+        let current = self.current[endpoint as usize].subscribe();
+        listeners.accept(move |accepted| {
+            let current = current.clone();
+            async move {
+                let _slot = accepted.slot;
+                Http::serve(current, accepted.stream, accepted.origin).await;
             }
-            let open = Listeners::bind(&settings).await.map(|listeners| {
-                listeners.logging_to(&log).accept(move |accepted| {
-                    let service = service.clone();
-                    async move {
-                        let _slot = accepted.slot;
-                        service.serve(accepted.stream, accepted.origin.peer).await;
-                    }
-                })
-            });
-            // The receiver waits below, so the send cannot fail.
-            let _ = sender.send(open);
-        });
-        let open = leveret_host::sync::recv_timeout(&receiver, Duration::MAX)
-            .map_err(|_| "the runtime of the HTTP API ended".to_owned())?
-            .map_err(|error| error.to_string())?;
-        for local in open.local_addrs() {
-            let protocol = self.protocol;
-            tracing::info!(address = %local.address, tls = local.tls, "listening for {protocol}");
-        }
-        Ok(open)
+        })
     }
-}
-
-/// The endpoints with their listeners. Dropping it closes them.
-pub(crate) struct HttpListeners {
-    runtime: Handle,
-    all: WaitMutex<Vec<(Endpoint, Option<Serving>)>>,
-}
-
-impl std::fmt::Debug for HttpListeners {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("HttpListeners")
-    }
-}
-
-/// The node's way to its listeners. It is weak, because they hold the node.
-#[derive(Default)]
-struct Slot(Mutex<Weak<HttpListeners>>);
-
-/// Opens the listeners of `endpoints` on `runtime`. Blocks.
-///
-/// # Errors
-/// A configured address cannot be bound, or a certificate cannot be used.
-pub(crate) fn open(
-    node: &Node,
-    runtime: &Handle,
-    endpoints: [Endpoint; 2],
-) -> Result<Arc<HttpListeners>, String> {
-    let mut all = Vec::new();
-    for endpoint in endpoints {
-        if endpoint.http.port.is_none() && endpoint.http.tls_port.is_none() {
-            continue;
-        }
-        let serving = match endpoint.open(node, runtime, None) {
-            Ok(serving) => Some(serving),
-            // A taken default port is not fatal, so that a second broker on the host needs no
-            // settings.
-            Err(error) if endpoint.is_default() => {
-                let protocol = endpoint.protocol;
-                tracing::warn!(
-                    %error,
-                    "cannot bind the default {protocol} listener; continuing without it. Free \
-                     the port or configure another"
-                );
-                None
-            }
-            Err(error) => return Err(error),
-        };
-        all.push((endpoint, serving));
-    }
-    record_addresses(node, &all);
-    let (runtime, all) = (runtime.clone(), WaitMutex::new(all));
-    let listeners = Arc::new(HttpListeners { runtime, all });
-    *node.extension::<Slot>().0.lock() = Arc::downgrade(&listeners);
-    Ok(listeners)
-}
-
-/// Moves each endpoint whose plugin was just enabled to all interfaces. Blocks.
-///
-/// # Errors
-/// The port is taken on another interface. The endpoint then returns to its previous address.
-pub(crate) fn follow_plugins(node: &Node) -> Result<(), String> {
-    let listeners = node.extension::<Slot>().0.lock().upgrade();
-    let Some((listeners, plugins)) = listeners.zip(plugin_list::get()) else {
-        return Ok(());
-    };
-    let runtime = &listeners.runtime;
-    let mut result = Ok(());
-    let mut all = listeners.all.lock();
-    for (endpoint, serving) in all.iter_mut() {
-        let mut moved = endpoint.clone();
-        apply_plugin(endpoint.explicit, endpoint.family, plugins, &mut moved.http);
-        if moved.http == endpoint.http {
-            continue;
-        }
-        match moved.open(node, runtime, serving.take()) {
-            Ok(open) => (*endpoint, *serving) = (moved, Some(open)),
-            Err(error) => {
-                *serving = endpoint.open(node, runtime, None).ok();
-                result = Err(error);
-            }
-        }
-    }
-    record_addresses(node, &all);
-    result
-}
-
-fn record_addresses(node: &Node, all: &[(Endpoint, Option<Serving>)]) {
-    let mut addresses = Vec::new();
-    for (endpoint, serving) in all {
-        for local in serving.iter().flat_map(Serving::local_addrs) {
-            let protocol = if local.tls {
-                endpoint.protocol.replacen("http", "https", 1)
-            } else {
-                endpoint.protocol.to_owned()
-            };
-            addresses.push((local.address, protocol));
-        }
-    }
-    node.admin().addresses().set_http_listeners(addresses);
 }

@@ -4,7 +4,7 @@
 //! file, as in RabbitMQ. A process of `leveret server` has no list.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::Arc;
 
 use leveret_config::{Config, Protocol, Protocols};
 use leveret_ctl::enabled_plugins::{self, implies};
@@ -14,11 +14,13 @@ use parking_lot::Mutex;
 
 const MANAGEMENT: &str = "rabbitmq_management";
 
-static LIST: OnceLock<PluginList> = OnceLock::new();
+static LIST: Mutex<Option<Arc<PluginList>>> = Mutex::new(None);
 
 /// The plugins, and the settings that apply without them.
 pub(crate) struct PluginList {
     names: Mutex<Vec<String>>,
+    /// The names before any command has changed them.
+    as_read: Vec<String>,
     /// The file that the next start reads, unless the variable replaces it.
     pub(crate) file: Option<PathBuf>,
     /// The protocols' settings without the listed plugins.
@@ -28,8 +30,8 @@ pub(crate) struct PluginList {
 }
 
 /// The list of this process.
-pub(crate) fn get() -> Option<&'static PluginList> {
-    LIST.get()
+pub(crate) fn get() -> Option<Arc<PluginList>> {
+    LIST.lock().clone()
 }
 
 impl PluginList {
@@ -55,8 +57,11 @@ impl PluginList {
         let mut protocols = config.protocols.clone();
         protocols.all_interfaces |= !config.explicit.all_interfaces;
         let is_replaced = environment.variable(enabled_plugins::VARIABLE).is_some();
+        // A reload keeps the changes that a command could not write to the file.
+        let running = get().filter(|running| running.as_read == names);
         Ok(PluginList {
-            names: Mutex::new(names),
+            names: Mutex::new(running.map_or_else(|| names.clone(), |running| running.names())),
+            as_read: names,
             file: (!is_replaced).then_some(path),
             protocols,
             has_events: config.event_exchange.enabled,
@@ -64,8 +69,8 @@ impl PluginList {
     }
 
     /// Makes this the list of the process.
-    pub(crate) fn install(self) {
-        LIST.get_or_init(|| self);
+    pub(crate) fn install(self: Arc<Self>) {
+        *LIST.lock() = Some(self);
     }
 
     pub(crate) fn names(&self) -> Vec<String> {

@@ -1,9 +1,7 @@
 //! Decides which lines an output gets, by their level and category.
 
 use leveret_config::{LogLevel, Named};
-use parking_lot::Mutex;
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::{Registry, reload};
 
 /// The category of the modules that [`MODULES`] does not name.
 pub(super) const DEFAULT: &str = "default";
@@ -71,9 +69,6 @@ const OPENRAFT_CAUSES: [&str; 2] = [
 /// This module warns about single messages. A published warning could cause the next one.
 const DEAD_LETTER_CYCLES: &str = "leveret_node::queues::dead_letter::cycles";
 
-/// The filter of each output, for changing its level at run time.
-static FILTERS: Mutex<Vec<(Selection, reload::Handle<Targets, Registry>)>> = Mutex::new(Vec::new());
-
 /// The lines of one output. A line must pass the levels of both its output and its category, as far
 /// as they are given. Without either, the level is `info`.
 #[derive(Clone, Default)]
@@ -125,21 +120,6 @@ impl Selection {
                     OPENRAFT_CAUSES.map(|module| (module, level.min(LevelFilter::ERROR))),
                 ),
         }
-    }
-
-    /// A filter that [`set_level`] changes.
-    pub fn reloadable(self) -> reload::Layer<Targets, Registry> {
-        let (filter, handle) = reload::Layer::new(self.targets(None));
-        FILTERS.lock().push((self, handle));
-        filter
-    }
-}
-
-/// Sets the level of all outputs until the node restarts.
-pub(crate) fn set_level(level: LogLevel) {
-    for (selection, handle) in FILTERS.lock().iter() {
-        // A reload fails only while the process exits.
-        let _ = handle.reload(selection.targets(Some(level)));
     }
 }
 

@@ -9,6 +9,7 @@ mod file;
 mod filter;
 mod journald;
 mod line;
+mod outputs;
 pub(crate) mod recent;
 pub(crate) mod syslog;
 pub(crate) mod thread;
@@ -20,26 +21,24 @@ use std::path::{Path, PathBuf};
 use leveret_config::{Config, LOG_CATEGORIES, LineFormat, LogFormat};
 use leveret_management::Severity;
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{Layer, Registry, fmt, reload};
+use tracing_subscriber::{Registry, fmt};
 
 use self::escape::{EscapedFields, EscapedJson};
 use self::exchange::ExchangeWriter;
 use self::file::LogFile;
-pub(crate) use self::filter::set_level;
 use self::filter::{DEFAULT, Selection};
 use self::line::{Json, Template};
+pub(crate) use self::outputs::set_level;
+use self::outputs::{Dispatcher, Output};
 use self::recent::RecentWriter;
 use self::syslog::Syslog;
 use self::thread::LogThread;
-
-type Boxed = Box<dyn Layer<Registry> + Send + Sync>;
 
 /// RabbitMQ's name of a level.
 fn level_name(level: Level) -> &'static str {
@@ -76,7 +75,7 @@ impl Style {
     }
 }
 
-fn layer<W>(style: Style, writer: W, level: reload::Layer<Targets, Registry>) -> Boxed
+fn layer<W>(style: Style, writer: W, lines: Selection) -> Output
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
@@ -86,51 +85,54 @@ where
                 format: style.details,
                 has_nested_fields: style.has_nested_fields,
             };
-            formatted_layer(EscapedJson(json), writer, level)
+            formatted_layer(EscapedJson(json), writer, lines)
         }
         _ if style.has_template() => {
             let (format, default) = (style.details, "$time [$level] $pid $msg");
-            formatted_layer(Template { format, default }, writer, level)
+            formatted_layer(Template { format, default }, writer, lines)
         }
-        LogFormat::RabbitMq => formatted_layer(RabbitMqFormat, writer, level),
-        LogFormat::Text => fmt::layer()
-            .with_writer(writer)
-            .fmt_fields(EscapedFields)
-            .with_ansi(style.has_colors)
-            .with_target(false)
-            .with_filter(level)
-            .boxed(),
+        LogFormat::RabbitMq => formatted_layer(RabbitMqFormat, writer, lines),
+        LogFormat::Text => Output::new(
+            lines,
+            fmt::layer()
+                .with_writer(writer)
+                .fmt_fields(EscapedFields)
+                .with_ansi(style.has_colors)
+                .with_target(false),
+        ),
     }
 }
 
-fn formatted_layer<F, W>(format: F, writer: W, level: reload::Layer<Targets, Registry>) -> Boxed
+fn formatted_layer<F, W>(format: F, writer: W, lines: Selection) -> Output
 where
     F: FormatEvent<Registry, EscapedFields> + Send + Sync + 'static,
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    fmt::layer()
-        .with_writer(writer)
-        .fmt_fields(EscapedFields)
-        .with_ansi(false)
-        .event_format(format)
-        .with_filter(level)
-        .boxed()
+    Output::new(
+        lines,
+        fmt::layer()
+            .with_writer(writer)
+            .fmt_fields(EscapedFields)
+            .with_ansi(false)
+            .event_format(format),
+    )
 }
 
 /// Writes only the message and the fields of each line, as text.
-fn message_layer<W>(writer: W, level: reload::Layer<Targets, Registry>) -> Boxed
+fn message_layer<W>(writer: W, lines: Selection) -> Output
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    fmt::layer()
-        .with_writer(writer)
-        .fmt_fields(EscapedFields)
-        .with_ansi(false)
-        .with_target(false)
-        .with_level(false)
-        .without_time()
-        .with_filter(level)
-        .boxed()
+    Output::new(
+        lines,
+        fmt::layer()
+            .with_writer(writer)
+            .fmt_fields(EscapedFields)
+            .with_ansi(false)
+            .with_target(false)
+            .with_level(false)
+            .without_time(),
+    )
 }
 
 /// RabbitMQ's line format, which its log collectors parse: `2026-01-31 12:00:00.000000+00:00 [info]
@@ -188,8 +190,56 @@ pub(crate) fn category_files(
 /// Starts logging as configured.
 ///
 /// # Errors
-/// Fails if a log file cannot be opened or a log thread cannot be started.
+/// As [`open`].
 pub(crate) fn start(config: &Config) -> Result<(), String> {
+    let log = open(config)?;
+    let subscriber = tracing_subscriber::registry().with(Dispatcher);
+    subscriber.try_init().map_err(|e| e.to_string())?;
+    log.install();
+    Ok(())
+}
+
+/// Whether two configurations ask for different logs.
+pub(crate) fn is_changed(old: &Config, new: &Config) -> bool {
+    let given = |config: &Config| {
+        let keys = &config.explicit;
+        [
+            keys.log_level,
+            keys.console,
+            keys.console_level,
+            keys.file_level,
+        ]
+    };
+    old.log != new.log || given(old) != given(new)
+}
+
+/// The open outputs of a configuration, before they get the process's lines.
+pub(crate) struct Log {
+    outputs: Vec<Output>,
+    /// The socket of journald, and why it cannot be reached.
+    journal_failure: Option<(PathBuf, std::io::Error)>,
+}
+
+impl Log {
+    /// Replaces the outputs of the process. The previous ones still write their waiting lines.
+    pub(crate) fn install(self) {
+        outputs::replace(self.outputs);
+        if let Some((socket, error)) = self.journal_failure {
+            tracing::warn!(
+                socket = %socket.display(),
+                %error,
+                "cannot reach journald; the log goes to the console. Start journald or remove \
+                 `log.journald`, then restart the node"
+            );
+        }
+    }
+}
+
+/// Opens the outputs of `config`.
+///
+/// # Errors
+/// Fails if a log file cannot be opened or a log thread cannot be started.
+pub(crate) fn open(config: &Config) -> Result<Log, String> {
     let log = &config.log;
     let explicit = &config.explicit;
     let console_level = explicit.console_level.then_some(log.console_level);
@@ -206,10 +256,10 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
             .map_err(|error| format!("cannot open the log file {}: {error}", path.display()))?;
         let writer = LogThread::start(std::sync::Mutex::new(file));
         let style = Style::of(config, "file", log.file_format);
-        writer.map(|writer| layer(style, writer, lines.reloadable()))
+        writer.map(|writer| layer(style, writer, lines))
     };
     let main = main_file(config);
-    let mut layers = Vec::<Boxed>::new();
+    let mut layers = Vec::new();
     for (path, categories) in category_files(config, main.as_deref()) {
         let all = LOG_CATEGORIES.into_iter().chain([DEFAULT]);
         let lines = Selection {
@@ -234,7 +284,7 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
     {
         Some(Ok(sender)) => {
             let writer = LogThread::start(std::sync::Mutex::new(sender))?;
-            let lines = at(log.journald.level).reloadable();
+            let lines = at(log.journald.level);
             layers.push(formatted_layer(
                 journald::Entry::new(&log.journald),
                 writer,
@@ -247,7 +297,7 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
         None => {}
     }
     if has_console || journal_failure.is_some() {
-        let lines = at(console_level).reloadable();
+        let lines = at(console_level);
         let style = Style {
             has_colors: log.console_colors && std::io::stdout().is_terminal(),
             ..Style::of(config, "console", log.console_format)
@@ -271,14 +321,11 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
         layers.push(layer(
             Style::of(config, "exchange", format),
             ExchangeWriter(Level::INFO),
-            lines.reloadable(),
+            lines,
         ));
     }
     if log.syslog.is_on {
-        let (writer, lines) = (
-            Syslog::start(&log.syslog_server)?,
-            at(log.syslog.level).reloadable(),
-        );
+        let (writer, lines) = (Syslog::start(&log.syslog_server)?, at(log.syslog.level));
         let style = Style::of(config, "syslog", log.syslog.format);
         // The header has the time and the level.
         layers.push(match style.kind {
@@ -295,21 +342,11 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
         excluded: Vec::new(),
         ..at(recent_level)
     };
-    layers.push(message_layer(
-        RecentWriter(Severity::Info),
-        recent_lines.reloadable(),
-    ));
-    let subscriber = tracing_subscriber::registry().with(layers);
-    subscriber.try_init().map_err(|e| e.to_string())?;
-    if let Some(error) = journal_failure {
-        tracing::warn!(
-            socket = %log.journald.socket.display(),
-            %error,
-            "cannot reach journald; the log goes to the console. Start journald or remove \
-             `log.journald`, then restart the node"
-        );
-    }
-    Ok(())
+    layers.push(message_layer(RecentWriter(Severity::Info), recent_lines));
+    Ok(Log {
+        outputs: layers,
+        journal_failure: journal_failure.map(|error| (log.journald.socket.clone(), error)),
+    })
 }
 
 #[cfg(test)]
@@ -319,6 +356,8 @@ mod tests {
 
     use leveret_config::LogLevel;
     use parking_lot::Mutex;
+    use tracing_subscriber::Layer;
+    use tracing_subscriber::filter::Targets;
 
     use super::*;
 
@@ -354,8 +393,8 @@ mod tests {
         };
         let captured = Captured::default();
         let writer = captured.clone();
-        let (level, _handle) = reload::Layer::new(filter(LogLevel::Info));
-        let made = layer(style, move || writer.clone(), level);
+        let output = layer(style, move || writer.clone(), Selection::default());
+        let made = output.layer.with_filter(filter(LogLevel::Info));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(made), work);
         String::from_utf8(captured.0.lock().clone()).unwrap()
     }

@@ -5,6 +5,7 @@
 
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use chrono::{Local, SecondsFormat, Utc};
@@ -33,6 +34,7 @@ pub(super) struct Syslog {
     is_rfc_5424: bool,
     /// The part of the header after the time.
     origin: String,
+    _in_use: Arc<()>,
 }
 
 /// Syslog's number of a level.
@@ -62,7 +64,9 @@ impl Syslog {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
+        let in_use = Arc::new(());
         let sender = Sender {
+            in_use: Arc::downgrade(&in_use),
             runtime: runtime.map_err(|error| format!("cannot start the syslog client: {error}"))?,
             server: server.clone(),
             connection: None,
@@ -73,6 +77,7 @@ impl Syslog {
         Ok(Syslog {
             thread: LogThread::start(std::sync::Mutex::new(sender))?,
             facility: server.facility,
+            _in_use: in_use,
             is_rfc_5424,
             origin: if is_rfc_5424 {
                 format!("{host} {name} {pid} - -")
@@ -105,6 +110,7 @@ impl Write for Line<'_> {
             facility,
             is_rfc_5424,
             origin,
+            ..
         } = self.0;
         let time = if *is_rfc_5424 {
             format!(
@@ -213,6 +219,8 @@ impl Connection {
 
 /// Sends lines on the output's thread. While it retries, further lines wait in that thread's backlog.
 struct Sender {
+    /// Once a reload has replaced the output, its server is not waited for.
+    in_use: Weak<()>,
     runtime: Runtime,
     server: SyslogServer,
     connection: Option<Connection>,
@@ -249,6 +257,9 @@ impl Write for Sender {
             .filter(|line| !line.is_empty())
         {
             while let Err(error) = self.send(message) {
+                if self.in_use.strong_count() == 0 {
+                    return Err(error);
+                }
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
                         host = self.server.host,

@@ -32,11 +32,23 @@ struct Lines {
     waiting: Vec<u8>,
     is_writing: bool,
     lost: u64,
+    /// No further line comes, so the thread ends once it has written the waiting ones.
+    is_closed: bool,
+}
+
+/// Closes its output when the last writer is dropped.
+struct Open(Arc<Output>);
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0.lines.lock().is_closed = true;
+        self.0.changed.notify_all();
+    }
 }
 
 /// A writer that queues lines for an output's thread without blocking.
 #[derive(Clone)]
-pub struct LogThread(Arc<Output>);
+pub struct LogThread(Arc<Open>);
 
 impl LogThread {
     /// Starts the thread of an output.
@@ -51,10 +63,13 @@ impl LogThread {
         let mine = Arc::clone(&shared);
         std::thread::Builder::new()
             .name("log".into())
-            .spawn(move || mine.write_to(&output))
+            .spawn(move || {
+                mine.write_to(&output);
+                OUTPUTS.lock().retain(|other| !Arc::ptr_eq(other, &mine));
+            })
             .map_err(|e| format!("cannot start the thread of a log: {e}"))?;
         OUTPUTS.lock().push(Arc::clone(&shared));
-        Ok(LogThread(shared))
+        Ok(LogThread(Arc::new(Open(shared))))
     }
 }
 
@@ -68,12 +83,13 @@ impl<'w> MakeWriter<'w> for LogThread {
 
 impl Write for LogThread {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        let mut lines = self.0.lines.lock();
+        let Open(output) = &*self.0;
+        let mut lines = output.lines.lock();
         if lines.waiting.len() + line.len() > WAITING_BYTES_MAX {
             lines.lost += 1;
         } else {
             lines.waiting.extend_from_slice(line);
-            self.0.changed.notify_all();
+            output.changed.notify_all();
         }
         Ok(line.len())
     }
@@ -88,6 +104,9 @@ impl Output {
         let mut lines = self.lines.lock();
         loop {
             while lines.waiting.is_empty() {
+                if lines.is_closed {
+                    return;
+                }
                 self.changed.wait(&mut lines);
             }
             let text = std::mem::take(&mut lines.waiting);

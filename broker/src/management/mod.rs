@@ -1,4 +1,4 @@
-//! Starts the listeners of the HTTP API and of Prometheus metrics.
+//! Starts the HTTP API and the Prometheus metrics.
 //!
 //! Both run on a separate runtime with one worker and a few blocking threads, so that no HTTP
 //! request delays an AMQP connection. `subjects` gives the API access to the node.
@@ -8,12 +8,12 @@ mod subjects;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_management::{Api, Http};
+use leveret_management::Api;
 use leveret_node::Node;
 use subjects::NodeSubjects;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::listeners::http::{self, Endpoint, HttpListeners};
+use crate::listeners::http::HttpServices;
 
 /// Name of the threads that handle HTTP requests.
 pub(crate) const THREADS: &str = "management";
@@ -29,23 +29,25 @@ const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(250);
 pub struct Management {
     /// `None` in the simulation, which runs all tasks itself.
     runtime: Option<Runtime>,
-    /// Dropping this closes the listeners.
-    listeners: Option<Arc<HttpListeners>>,
     /// Kept alive even without a local listener, because peers query it too.
     api: Arc<Api>,
 }
 
 impl Management {
-    /// Closes the listeners, and gives the requests in flight up to `grace` to finish.
-    pub(crate) async fn stop(mut self, grace: Duration) {
-        self.listeners = None;
+    /// The services for the node's HTTP listeners.
+    pub(crate) fn services(&self, node: &Node) -> HttpServices {
+        let runtime = self.runtime.as_ref().map(Runtime::handle).cloned();
+        HttpServices::new(Arc::clone(&self.api), &node.config(), runtime)
+    }
+
+    /// Gives the requests in flight up to `grace` to finish.
+    pub(crate) async fn stop(self, grace: Duration) {
         self.api.stop(grace).await;
     }
 }
 
 impl Drop for Management {
     fn drop(&mut self) {
-        self.listeners = None;
         if let Some(runtime) = self.runtime.take() {
             let (api, handle) = (Arc::clone(&self.api), runtime.handle().clone());
             leveret_host::spawn_on(&handle, async move {
@@ -69,10 +71,10 @@ fn new_runtime() -> Result<Runtime, String> {
         .map_err(|e| format!("cannot start the runtime of the HTTP API: {e}"))
 }
 
-/// Starts the configured HTTP listeners. `amqp` is the runtime that serves AMQP connections.
+/// Starts the HTTP API, without its listeners. `amqp` is the runtime that serves AMQP connections.
 ///
 /// # Errors
-/// Fails if an address cannot be bound or a certificate cannot be used.
+/// Fails if its runtime cannot be started.
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let runtime = (!leveret_host::is_simulated())
         .then(new_runtime)
@@ -80,33 +82,10 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
     let api = Api::serving(Arc::new(NodeSubjects::new(Arc::clone(node), amqp.clone())));
     node.extension::<leveret_management::ApiSlot>().set(&api);
-    // From here on an early return shuts the runtime down in the background. A plain drop would
-    // block, which is not allowed on a thread of another runtime.
-    let mut management = Management {
+    let management = Management {
         runtime,
-        listeners: None,
         api: Arc::clone(&api),
     };
-    let (config, restrictions) = (node.config(), node.rules().restrictions());
-    let endpoints = [
-        Endpoint {
-            family: "management",
-            protocol: "http",
-            http: config.management.clone(),
-            explicit: config.explicit.management,
-            connections_max: restrictions.api.connections_max,
-            service: Http::api(&api, &config.management),
-        },
-        Endpoint {
-            family: "prometheus",
-            protocol: "http/prometheus",
-            http: config.prometheus.clone(),
-            explicit: config.explicit.prometheus,
-            connections_max: restrictions.metrics_connections_max,
-            service: Http::metrics(&api, &config.prometheus),
-        },
-    ];
-    management.listeners = Some(http::open(node, &handle, endpoints)?);
     // `doctor` and the other nodes need the samples even if this node has no HTTP listener.
     leveret_host::spawn_on(&handle, api.sample());
     leveret_host::spawn_on(&handle, Arc::clone(node.admin().audit()).copy_to_peers());

@@ -183,7 +183,7 @@ impl LocalNode for NodeSubjects {
         self.node.name()
     }
 
-    fn config(&self) -> &Config {
+    fn config(&self) -> Arc<Config> {
         self.node.config()
     }
 
@@ -199,7 +199,7 @@ impl LocalNode for NodeSubjects {
         crate::doctor::health::scrape(&self.node)
     }
 
-    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
+    fn auth(&self) -> Option<Arc<leveret_auth::Auth>> {
         self.node.rules().auth()
     }
 

@@ -41,7 +41,7 @@ pub trait Frontend: Sync {
     /// Starts the HTTP API and the metrics endpoint, if this process has them.
     ///
     /// # Errors
-    /// An address or a certificate cannot be used.
+    /// Their runtime cannot be started.
     fn http(&self, _node: &Arc<Node>) -> Result<Option<Management>, String> {
         Ok(None)
     }

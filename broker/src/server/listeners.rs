@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{PartitionHandling, Protocol};
-use leveret_net::{Listeners, Serving};
+use leveret_config::PartitionHandling;
 use leveret_node::outbox::CloseCause;
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
-use crate::listeners::{admission, optional};
+use crate::listeners::set::ListenerSet;
 
 /// Why a node disconnects its clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,22 +55,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long an opening connection may wait for the metadata before it is registered as open.
 const OPENING_MAX_MS: u64 = 2_000;
 
-/// Opens and closes the AMQP listeners as the node's state changes. Never returns.
+/// Opens and closes the listeners of clients as the node's state changes. Never returns.
 ///
 /// Clients are disconnected while the node cannot reach a majority (`cluster_partition_handling =
 /// pause_minority`), or while an operator has stopped or drained it.
-pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<Serving>) {
+pub(super) async fn follow_serving_state(
+    node: &Arc<Node>,
+    listeners: &ListenerSet,
+    mut is_open: bool,
+) {
     let ignores_partitions = node.config().cluster.partition_handling == PartitionHandling::Ignore;
     let grace = Duration::from_millis(node.config().cluster.minority_grace_ms);
     let mut disconnected_ms = 0;
-    let mut stopped = None;
     let mut failed = None;
     loop {
-        node.serving_state().set_listening(serving.is_some());
+        node.serving_state().set_listening(is_open);
         let may_close = node.cluster().is_some_and(|it| {
             !it.detector().without_majority().is_zero() || it.leadership().is_drained()
         });
-        let polls = may_close || serving.is_none();
+        let polls = may_close || !is_open;
         let tick = polls.then(|| tokio::time::sleep(POLL_INTERVAL));
         match tick {
             Some(tick) => tokio::select! {
@@ -94,25 +96,24 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             Presence::Here => None,
         };
         let suspended = node.serving_state().is_suspended();
-        match (serving.take(), closure) {
-            (Some(open), None) if suspended => {
+        match closure {
+            None if is_open && suspended => {
                 tracing::warn!(
                     "listeners are suspended; open connections stay, and new ones are refused. \
                      Run `leveret ctl resume_listeners` to accept them"
                 );
-                optional::close(node).await;
-                stopped = Some(open.stop().await);
+                listeners.close().await;
+                is_open = false;
             }
-            (open, Some(closure)) => {
+            Some(closure) => {
                 let reason = closure.reason();
                 // The first pass closes all connections. Later passes close those that were in the
                 // handshake when the listeners closed.
                 let last_ms = std::mem::replace(&mut disconnected_ms, node.now_ms());
                 let mut since_ms = last_ms.saturating_sub(OPENING_MAX_MS);
-                if let Some(open) = open {
+                if std::mem::take(&mut is_open) {
                     closure.log();
-                    optional::close(node).await;
-                    stopped = Some(open.stop().await);
+                    listeners.close().await;
                     since_ms = 0;
                 }
                 // Connections made for HTTP API requests stay open on a drained node.
@@ -128,29 +129,23 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     cluster.raft_groups().clients_left();
                 }
             }
-            (None, None)
-                if !suspended
-                    && cluster.is_none_or(|m| {
-                        ignores_partitions
-                            || m.majorities().knows_base_leaders()
-                                && m.leases().has_metadata_lease(node.now_ms())
-                    }) =>
+            None if !is_open
+                && !suspended
+                && cluster.is_none_or(|m| {
+                    ignores_partitions
+                        || m.majorities().knows_base_leaders()
+                            && m.leases().has_metadata_lease(node.now_ms())
+                }) =>
             {
-                let listeners = match &stopped {
-                    Some(stopped) => Listeners::again(stopped).await,
-                    None => Listeners::bind(&node.config().amqp_listener()).await,
-                };
-                match listeners {
-                    Ok(listeners) => {
+                match listeners.open().await {
+                    Ok(()) => {
                         tracing::info!("listening again; the node accepts clients");
                         failed = None;
-                        *serving = Some(serve_listeners(listeners, node).await);
+                        is_open = true;
                     }
                     // After a network failure, an address or DNS may come back later than the
                     // peers.
                     Err(error) => {
-                        admission::record(node, Protocol::Amqp, Err(&error));
-                        let error = error.to_string();
                         if failed.as_ref() != Some(&error) {
                             tracing::error!(
                                 %error,
@@ -162,15 +157,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     }
                 }
             }
-            (unchanged, _) => *serving = unchanged,
+            None => {}
         }
     }
-}
-
-/// Accepts clients of all protocols. AMQP comes last, because scripts wait for its port.
-pub(super) async fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
-    admission::record(node, Protocol::Amqp, Ok(&listeners));
-    optional::open(node, listeners.limit()).await;
-    let node = Arc::clone(node);
-    leveret_transport::accept(listeners, node, Protocol::Amqp)
 }

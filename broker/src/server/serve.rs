@@ -4,13 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_net::Listeners;
 use leveret_node::{Maintenance, Node, Presence, Registration, STOPPED, external_commands};
 
-use super::listeners::{follow_serving_state, serve_listeners};
+use super::listeners::follow_serving_state;
 use super::{Frontend, Signals};
 use crate::admin::CtlServer;
-use crate::listeners::optional;
+use crate::listeners::set::ListenerSet;
 use crate::management::Management;
 use crate::shovels::Supervisor;
 
@@ -20,45 +19,32 @@ const ADMIN_ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a failed node waits for its store to close.
 const FAILED_STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The services that run beside the AMQP listeners.
+/// The services of a running node.
 struct Services {
+    listeners: Arc<ListenerSet>,
     management: Option<Management>,
     maintenance: Maintenance,
     shovels: Supervisor,
     ctl: CtlServer,
 }
 
-/// Binds the configured listeners of all protocols, and returns those of AMQP.
-async fn bind(node: &Node) -> Result<Listeners, String> {
-    let listeners = Listeners::bind(&node.config().amqp_listener())
-        .await
-        .map_err(|e| e.to_string())?;
-    optional::bind(node).await?;
-    Ok(listeners)
-}
-
 /// Starts all services. On failure, those already started are stopped.
-fn start_services(
+async fn start_services(
     node: &Arc<Node>,
-    listeners: Listeners,
     ctl: Option<CtlServer>,
     frontend: &dyn Frontend,
-) -> Result<(Listeners, Services), String> {
-    let local = listeners.local_addrs();
-    for local in &local {
-        tracing::info!(address = %local.address, tls = local.tls, "listening for AMQP");
-    }
-    let addresses = local.iter().map(|local| (local.address, local.tls));
-    node.admin().addresses().set_listeners(addresses.collect());
-    let services = Services {
-        management: frontend.http(node)?,
+) -> Result<Services, String> {
+    let management = frontend.http(node)?;
+    let http = management.as_ref().map(|it| it.services(node));
+    Ok(Services {
+        listeners: ListenerSet::start(node, http).await?,
+        management,
         maintenance: node
             .start_maintenance()
             .map_err(|e| format!("cannot start the maintenance thread: {e}"))?,
         shovels: crate::shovels::start(node, &tokio::runtime::Handle::current())?,
         ctl: ctl.map_or_else(|| frontend.control(node), Ok)?,
-    };
-    Ok((listeners, services))
+    })
 }
 
 /// Serves clients until the node must stop, then shuts it down. `ctl` is the control socket, if
@@ -71,16 +57,15 @@ pub(super) async fn serve(
 ) -> Result<(), String> {
     let mut signals = super::signal::armed(signals).await;
     leveret_topology::wording::choose(node.config().compatibility().has_reworded_texts);
-    let started = bind(&node).await;
     let vhost_bytes = Arc::clone(node.vhost_bytes()).start();
     let calls = Arc::clone(node.calls()).start();
-    let started = started.and_then(|listeners| start_services(&node, listeners, ctl, frontend));
-    let (listeners, services) = match started {
+    let services = match start_services(&node, ctl, frontend).await {
         Ok(started) => started,
         // Close the store, or the next start would treat this exit as a crash.
         Err(error) => return shut_down(&node).await.and(Err(error)),
     };
     let Services {
+        listeners,
         management,
         mut maintenance,
         shovels,
@@ -96,14 +81,11 @@ pub(super) async fn serve(
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;
-    let mut serving = match accepts_clients.then_some(listeners) {
-        Some(listeners) => Some(serve_listeners(listeners, &node).await),
-        None => {
-            optional::close(&node).await;
-            None
-        }
-    };
-    node.serving_state().set_listening(accepts_clients);
+    let is_open = accepts_clients && listeners.open().await.is_ok();
+    if !is_open {
+        listeners.close().await;
+    }
+    node.serving_state().set_listening(is_open);
     let jobs = leveret_host::spawn(Arc::clone(node.messages()).resume_jobs());
     node.base().readiness().set_not_ready_reason(None);
     super::announce::started(&node, accepts_clients);
@@ -127,7 +109,8 @@ pub(super) async fn serve(
             signalled = true;
             None
         }
-        () = follow_serving_state(&node, &mut serving) => None,
+        () = follow_serving_state(&node, &listeners, is_open) => None,
+        () = super::signal::reload_on_hangup(&node) => None,
         () = ctl.stop_requested() => {
             tracing::info!("stopping at the request of a control command");
             None
@@ -181,10 +164,8 @@ pub(super) async fn serve(
         registration.withdraw().await;
     }
     drop((ctl, shovels));
-    optional::close(&node).await;
-    if let Some(serving) = serving {
-        serving.stop().await;
-    }
+    listeners.end().await;
+    drop(listeners);
     let timeout = Duration::from_millis(node.config().node.shutdown_timeout_ms);
     // HTTP requests and traces need their in-process connections, and a node that has not failed.
     if let Some(management) = management {

@@ -1,12 +1,15 @@
-//! The external events that stop the process: signals, and the exit of the parent process.
+//! The external events that stop the process or reload its configuration: signals, and the exit of
+//! the parent process.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use leveret_node::Node;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 
 /// The environment variable with the parent's pid, if this process is to stop when that parent
 /// exits.
@@ -21,6 +24,19 @@ const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Set until the node listens for termination signals.
 static IS_UNHANDLED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
+
+/// Keeps a SIGHUP that arrives during the start or during a reload.
+static HANGUP: Notify = Notify::const_new();
+
+/// Reloads the configuration after each SIGHUP. Never returns.
+pub(super) async fn reload_on_hangup(node: &Arc<Node>) {
+    loop {
+        HANGUP.notified().await;
+        let node = Arc::clone(node);
+        // The reload logs its result.
+        let _ = leveret_host::spawn_blocking(move || crate::reload::run(&node)).await;
+    }
+}
 
 /// Makes a termination signal end the first process of a container until the node listens for it,
 /// as it ends any other process. Linux discards a signal for which process 1 has no handler.
@@ -55,8 +71,11 @@ pub(super) fn listen(parent: Option<u32>) -> Result<Signals, String> {
                 _ = term.recv() => return Ok("SIGTERM"),
                 _ = int.recv() => return Ok("SIGINT"),
                 () = exit_of(parent) => return Ok("the parent process exited"),
-                // `leveret_tls` reloads certificates and cookies. Nothing else reacts to SIGHUP.
-                _ = hup.recv() => tracing::info!("received SIGHUP; reloading any TLS certificates"),
+                // `leveret_tls` has a handler of its own for certificates and cookies.
+                _ = hup.recv() => {
+                    tracing::info!("received SIGHUP; reloading the configuration and certificates");
+                    HANGUP.notify_one();
+                }
             }
         }
     }))

@@ -103,7 +103,9 @@ const THREADS_MAX: usize = 16;
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     let build = || {
         Builder::new_multi_thread()
-            .worker_threads((leveret_node::worker_threads(node.config()) / 2).clamp(1, THREADS_MAX))
+            .worker_threads(
+                (leveret_node::worker_threads(&node.config()) / 2).clamp(1, THREADS_MAX),
+            )
             .max_blocking_threads(4)
             .thread_name("shovels")
             .enable_all()

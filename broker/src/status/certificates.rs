@@ -23,10 +23,13 @@ pub struct TlsFiles {
 pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
     let config = node.config();
     let of = |port: u16, tls: &TlsConfig| {
-        Some(TlsFiles {
-            port,
-            certificate: tls.cert_file.clone()?,
-            authorities: tls.ca_file.clone(),
+        let each = tls.by_certificate().into_iter();
+        each.filter_map(move |tls| {
+            Some(TlsFiles {
+                port,
+                certificate: tls.cert_file?,
+                authorities: tls.ca_file,
+            })
         })
     };
     let amqp = node
@@ -36,25 +39,30 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
         .into_iter()
         .filter(|(_, tls)| *tls);
     let mut all: Vec<_> = amqp
-        .filter_map(|(address, _)| of(address.port(), &config.tls))
+        .flat_map(|(address, _)| of(address.port(), &config.tls))
         .collect();
     for (protocol, at) in crate::listeners::optional::addresses(node)
         .into_iter()
         .filter(|listener| listener.1.tls)
     {
         let listener = config.listener(protocol);
-        all.extend(listener.and_then(|own| of(at.address.port(), &own.tls)));
+        all.extend(
+            listener
+                .into_iter()
+                .flat_map(|own| of(at.address.port(), &own.tls)),
+        );
     }
     let http = [&config.management, &config.prometheus];
     all.extend(
         http.into_iter()
-            .filter_map(|http| of(http.tls_port?, &http.effective_tls(&config.tls))),
+            .filter_map(|http| Some(of(http.tls_port?, &http.effective_tls(&config.tls))))
+            .flatten(),
     );
     // Inter-node connections outlive their certificate, so its expiry goes unnoticed until one
     // breaks.
     let inter_node = &config.cluster.tls;
     all.extend(inter_node.cert_file.clone().map(|certificate| TlsFiles {
-        port: port_between_nodes(config, node.name()),
+        port: port_between_nodes(&config, node.name()),
         certificate,
         authorities: inter_node.ca_file.clone(),
     }));

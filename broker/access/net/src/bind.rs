@@ -8,7 +8,7 @@ use leveret_host::net::{TcpListener, TcpStream, lookup};
 
 /// An address could not be listened on.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address}: {source}{}", advice(.source))]
+#[error("cannot listen on {address}: {source}{}", advice(.address, .source))]
 pub struct BindError {
     /// The address as it was configured.
     pub address: String,
@@ -17,8 +17,11 @@ pub struct BindError {
 }
 
 /// The action to append to a [`BindError`].
-fn advice(error: &io::Error) -> &'static str {
+fn advice(address: &str, error: &io::Error) -> &'static str {
     match error.kind() {
+        io::ErrorKind::AddrInUse if address.contains('/') => {
+            ". Stop the program that has the socket, or configure another"
+        }
         io::ErrorKind::AddrInUse => ". Stop the program that has the port, or configure another",
         io::ErrorKind::AddrNotAvailable => ". Configure an address of this host",
         _ => "",

@@ -34,7 +34,6 @@ pub struct FailedHandshakes {
 #[derive(Debug, Clone)]
 pub struct Gate {
     stats: Arc<Stats>,
-    connection_max: Option<u64>,
     /// Returns the first file descriptor that is not for connections.
     pub(crate) descriptors: fn() -> u64,
     /// For plain listeners and for those with TLS.
@@ -42,11 +41,10 @@ pub struct Gate {
 }
 
 impl Gate {
-    pub(crate) fn new(stats: &Arc<Stats>, connection_max: Option<u64>) -> Gate {
+    pub(crate) fn new(stats: &Arc<Stats>) -> Gate {
         descriptors::raise_limit();
         Gate {
             stats: Arc::clone(stats),
-            connection_max,
             descriptors: descriptors::for_connections,
             failed: Arc::default(),
         }
@@ -55,16 +53,17 @@ impl Gate {
     /// The limit on open connections for a socket with this descriptor. The system assigns the
     /// lowest free number, so all lower descriptors are in use.
     fn limit(&self, descriptor: u64) -> (u64, Full) {
-        let max = self.connection_max.unwrap_or(u64::MAX);
-        if max > descriptors::SHARE && descriptor >= (self.descriptors)() {
-            (descriptors::SHARE, Full::Descriptors)
+        let max = self.stats.max();
+        let share = descriptors::SHARE + self.stats.of_others();
+        if max > share && descriptor >= (self.descriptors)() {
+            (share, Full::Descriptors)
         } else {
             (max, Full::Connections(max))
         }
     }
 
     pub(crate) fn admit(&self, descriptor: u64) -> Option<ConnectionSlot> {
-        let slot = self.stats.open(Some(self.limit(descriptor).0))?;
+        let slot = self.stats.open(self.limit(descriptor).0)?;
         Some(slot.with_descriptor(descriptor, (self.descriptors)()))
     }
 

@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 mod bind;
+mod binding;
 mod descriptors;
 mod gate;
 mod listeners;
@@ -25,13 +26,15 @@ mod refusal_log;
 mod stats;
 mod stream;
 pub mod tls;
+mod unix;
 mod work_tracker;
 pub mod worker;
 
 pub use bind::{BindError, listen};
+pub use binding::Place;
 pub use descriptors::{connections_at_hard_limit, for_connections as descriptors_for_connections};
 pub use gate::{FailedHandshakes, Full, Gate};
-pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};
+pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving};
 pub use locality::Locality;
 pub use preface::{HealthCheck, Origin};
 pub use refusal_log::{CHANNEL_LOG_TARGET, Ending, RefusalLog, Refused, kind_of_reason};

@@ -9,12 +9,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leveret_config::{ListenerSettings, NetConfig};
-use leveret_host::net::{TcpListener, TcpStream};
+use leveret_host::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::bind::{BindError, listen, set_options};
+use crate::bind::{BindError, set_options};
+use crate::binding::{Binding, Place, Socket, Transport};
 use crate::gate::Gate;
 use crate::locality::Locality;
 use crate::preface::{HealthCheck, Origin};
@@ -31,6 +32,8 @@ pub struct Accepted {
     pub stream: Stream,
     /// The addresses. A plain connection may still begin with an optional PROXY header.
     pub origin: Origin,
+    /// The settings of the listener that has accepted the connection.
+    pub net: Arc<NetConfig>,
     /// The TLS session, if it is one.
     pub tls: Option<TlsInfo>,
     /// The connection counts as open until this is dropped.
@@ -57,19 +60,24 @@ pub struct LocalAddr {
     pub tls: bool,
 }
 
-/// Bound sockets that nothing is accepted from yet.
+/// The addresses of one service, and their sockets.
+///
+/// New settings make a [successor](Listeners::new), which shares the sockets that stay. These never
+/// refuse a client, and dropping the successor undoes the change.
 #[derive(Debug)]
 pub struct Listeners {
-    sockets: Vec<(TcpListener, bool)>,
+    bindings: Vec<Binding>,
     shared: Arc<Shared>,
 }
 
 #[derive(Debug)]
 struct Shared {
-    net: NetConfig,
+    net: Arc<NetConfig>,
+    /// The settings for the Unix socket. The trusted networks do not apply to it.
+    unix_net: Arc<NetConfig>,
     /// Set if any socket uses TLS.
-    tls: Option<TlsState>,
-    handshakes: Handshakes,
+    tls: Option<Arc<TlsState>>,
+    handshakes: Arc<Handshakes>,
     gate: Gate,
     stats: Arc<Stats>,
     /// The limit that these listeners share with others.
@@ -92,59 +100,121 @@ impl Listeners {
     /// # Errors
     /// The first address or file that cannot be used.
     pub async fn bind(settings: &ListenerSettings) -> Result<Listeners, ListenError> {
-        let tls = if settings.net.tls_listeners.is_empty() {
-            None
-        } else {
-            Some(TlsState::load(&settings.tls)?)
+        let mut listeners = Listeners::new(settings, None)?;
+        listeners.listen(&[]).await?;
+        Ok(listeners)
+    }
+
+    /// Reads the certificates, and binds nothing. The open connections of `previous` count towards
+    /// the limit, and its sockets and certificates are shared where their settings are the same.
+    ///
+    /// # Errors
+    /// The first file that cannot be used, or an expired certificate in place of valid ones.
+    pub fn new(
+        settings: &ListenerSettings,
+        previous: Option<&Listeners>,
+    ) -> Result<Listeners, ListenError> {
+        let (net, old) = (&settings.net, previous.map(|previous| &*previous.shared));
+        let tls = match old.and_then(|old| old.tls.as_ref()) {
+            _ if net.tls_listeners.is_empty() => None,
+            Some(loaded) if *loaded.config() == settings.tls => Some(Arc::clone(loaded)),
+            loaded => {
+                let state = TlsState::load(&settings.tls)?;
+                if let Some(flaw) = state.flaw()
+                    && loaded.is_some_and(|loaded| loaded.flaw().is_none())
+                {
+                    return Err(TlsError::from(flaw).into());
+                }
+                Some(Arc::new(state))
+            }
         };
-        let stats = Arc::default();
+        let stats = old.map_or_else(Arc::default, |old| Arc::clone(&old.stats));
         let shared = Shared {
-            net: settings.net.clone(),
+            net: Arc::new(net.clone()),
+            unix_net: Arc::new(NetConfig {
+                proxy_protocol: net.unix.proxy_protocol,
+                proxy_trusted: Vec::new(),
+                ..net.clone()
+            }),
             tls,
-            handshakes: Handshakes::new(),
-            gate: Gate::new(&stats, settings.net.connection_max),
+            handshakes: old.map_or_else(|| Handshakes::new().into(), |old| old.handshakes.clone()),
+            gate: old.map_or_else(|| Gate::new(&stats), |old| old.gate.clone()),
             stats,
             outer_limit: OnceLock::new(),
             health_check: OnceLock::new(),
             refusal_log: OnceLock::new(),
         };
-        Ok(Listeners::listen(Arc::new(shared)).await?)
+        if old.is_none() {
+            shared.stats.set_max(net.connection_max);
+        }
+        let mut bindings = Binding::all_of(net);
+        let mut unclaimed = Vec::from_iter(previous.iter().flat_map(|old| &old.bindings));
+        for binding in &mut bindings {
+            // Port 0 stands for a different port in each binding.
+            let is_same = |old: &&Binding| old.place == binding.place;
+            let is_alike = |old: &&Binding| is_same(old) && old.transport == binding.transport;
+            let found = unclaimed.iter().position(is_alike);
+            if let Some(at) = found.or_else(|| unclaimed.iter().position(is_same)) {
+                binding.sockets = unclaimed.remove(at).sockets.clone();
+            }
+        }
+        let shared = Arc::new(shared);
+        Ok(Listeners { bindings, shared })
     }
 
-    /// Reopens stopped listeners. Open connections still count towards the limit, and the loaded
-    /// certificates stay in use until valid new ones replace them.
+    /// Binds the addresses that are not bound, except those that collide with one of `held`.
     ///
     /// # Errors
     /// The first address that cannot be used.
-    pub async fn again(stopped: &Stopped) -> Result<Self, ListenError> {
-        Ok(Self::listen(Arc::clone(&stopped.0)).await?)
-    }
-
-    async fn listen(shared: Arc<Shared>) -> Result<Self, BindError> {
-        let net = &shared.net;
-        let mut sockets = Vec::new();
-        for (addresses, tls) in [(&net.tcp_listeners, false), (&net.tls_listeners, true)] {
-            for (at, address) in addresses.iter().enumerate() {
-                // As in RabbitMQ, two keys may name one address.
-                if address.port != 0 && addresses[..at].contains(address) {
-                    continue;
-                }
-                let bound = listen(address, &net.tcp).await?;
-                sockets.extend(bound.into_iter().map(|socket| (socket, tls)));
+    pub async fn listen(&mut self, held: &[Place]) -> Result<(), ListenError> {
+        for binding in &mut self.bindings {
+            if !binding.is_bound() && !held.iter().any(|it| it.collides_with(&binding.place)) {
+                binding.bind().await?;
             }
         }
-        Ok(Self { sockets, shared })
+        Ok(())
     }
 
-    /// The addresses that are listened on.
+    /// The addresses that are not bound.
+    pub fn unbound(&self) -> impl Iterator<Item = &Place> {
+        let unbound = self.bindings.iter().filter(|binding| !binding.is_bound());
+        unbound.map(|binding| &binding.place)
+    }
+
+    /// The bound addresses whose sockets `successor` does not share.
+    pub fn left_by(&self, successor: Option<&Listeners>) -> Vec<Place> {
+        let is_left = |own: &&Binding| {
+            let mut theirs = successor.iter().flat_map(|next| &next.bindings);
+            own.is_bound() && !theirs.any(|binding| binding.shares_sockets_with(own))
+        };
+        let left = self.bindings.iter().filter(is_left);
+        left.map(|binding| binding.place.clone()).collect()
+    }
+
+    /// Gives up the sockets of the chosen addresses. They close once nothing accepts from them.
+    /// The counts and the certificates stay for the next [`Listeners::listen`].
+    pub fn close(&mut self, is_chosen: impl Fn(&Place) -> bool) {
+        for binding in self.bindings.iter_mut().filter(|it| is_chosen(&it.place)) {
+            binding.sockets.clear();
+        }
+    }
+
+    fn sockets(&self) -> impl Iterator<Item = (&Arc<Socket>, Transport)> {
+        self.bindings.iter().flat_map(|binding| {
+            let sockets = binding.sockets.iter();
+            sockets.map(|socket| (socket, binding.transport))
+        })
+    }
+
+    /// The TCP addresses that are listened on.
     pub fn local_addrs(&self) -> Vec<LocalAddr> {
-        let local = |(socket, tls): &(TcpListener, bool)| {
+        let local = |(socket, transport): (&Arc<Socket>, Transport)| {
             Some(LocalAddr {
-                address: socket.local_addr().ok()?,
-                tls: *tls,
+                address: socket.tcp_address()?,
+                tls: transport == Transport::Tls,
             })
         };
-        self.sockets.iter().filter_map(local).collect()
+        self.sockets().filter_map(local).collect()
     }
 
     /// The admission state of these listeners.
@@ -154,30 +224,24 @@ impl Listeners {
 
     /// The limit on the connections of these listeners.
     pub fn limit(&self) -> ConnectionLimit {
-        ConnectionLimit(
-            Arc::clone(&self.shared.stats),
-            self.shared.net.connection_max,
-        )
+        ConnectionLimit(Arc::clone(&self.shared.stats))
     }
 
     /// Makes the connections count towards `limit` too. Reopened listeners keep their first one.
-    #[must_use]
-    pub fn within(self, limit: ConnectionLimit) -> Self {
+    pub fn within(&self, limit: ConnectionLimit) -> &Self {
         self.shared.outer_limit.get_or_init(|| limit);
         self
     }
 
     /// Prepares the TLS listeners for a load balancer: they take an optional PROXY header, and
     /// answer `check`. A plain connection is left to the handler, which has its own timeout.
-    #[must_use]
-    pub fn behind_balancer(self, check: HealthCheck) -> Self {
+    pub fn behind_balancer(&self, check: HealthCheck) -> &Self {
         self.shared.health_check.get_or_init(|| check);
         self
     }
 
     /// Reports the refused sockets to a node's `log`, which sums up their repeats.
-    #[must_use]
-    pub fn logging_to(self, log: &Arc<RefusalLog>) -> Self {
+    pub fn logging_to(&self, log: &Arc<RefusalLog>) -> &Self {
         self.shared.refusal_log.get_or_init(|| Arc::clone(log));
         self
     }
@@ -188,7 +252,7 @@ impl Listeners {
     ///
     /// # Panics
     /// Outside of a Tokio runtime with I/O and time.
-    pub fn accept<H, F>(self, handler: H) -> Serving
+    pub fn accept<H, F>(&self, handler: H) -> Serving
     where
         H: Fn(Accepted) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
@@ -196,12 +260,13 @@ impl Listeners {
         let addresses = self.local_addrs();
         let (stop, stopped) = watch::channel(());
         let handler = Arc::new(handler);
-        let mut tasks = Vec::with_capacity(self.sockets.len());
-        for (socket, tls) in self.sockets {
+        self.shared.stats.set_max(self.shared.net.connection_max);
+        let mut tasks = Vec::new();
+        for (socket, transport) in self.sockets() {
             let (shared, handler) = (Arc::clone(&self.shared), Arc::clone(&handler));
             tasks.push(leveret_host::spawn(accept_loop(
-                socket,
-                tls,
+                Arc::clone(socket),
+                transport,
                 shared,
                 handler,
                 stopped.clone(),
@@ -212,22 +277,19 @@ impl Listeners {
         }
         Serving {
             addresses,
-            shared: self.shared,
+            stats: Arc::clone(&self.shared.stats),
             stop,
             tasks,
         }
     }
 }
 
-/// The state of stopped listeners; see [`Listeners::again`].
-#[derive(Debug)]
-pub struct Stopped(Arc<Shared>);
-
 /// Listeners that accept. Dropping it stops them without waiting.
 #[derive(Debug)]
 pub struct Serving {
     addresses: Vec<LocalAddr>,
-    shared: Arc<Shared>,
+    stats: Arc<Stats>,
+    /// A value ends the accept loops. Dropping it without one also ends the handshakes.
     stop: watch::Sender<()>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -240,24 +302,29 @@ impl Serving {
 
     /// The current counters.
     pub fn counters(&self) -> Counters {
-        self.shared.stats.counters()
+        self.stats.counters()
     }
 
-    /// Closes the listening sockets and unfinished handshakes, and waits for the sockets to close.
-    /// Connections that reached the handler stay open.
-    pub async fn stop(self) -> Stopped {
+    /// Stops accepting, and lets the accepted connections finish their handshakes.
+    pub async fn hand_over(self) {
+        self.stop.send_replace(());
+        self.stop().await;
+    }
+
+    /// Stops accepting, and closes unfinished handshakes. Connections that reached the handler stay
+    /// open.
+    pub async fn stop(self) {
         drop(self.stop);
         for task in self.tasks {
             // An accept loop does not panic and is not aborted; if it were, it has ended as well.
             let _ = task.await;
         }
-        Stopped(self.shared)
     }
 }
 
 async fn accept_loop<H, F>(
-    socket: TcpListener,
-    tls: bool,
+    socket: Arc<Socket>,
+    transport: Transport,
     shared: Arc<Shared>,
     handler: Arc<H>,
     mut stopped: watch::Receiver<()>,
@@ -274,7 +341,7 @@ async fn accept_loop<H, F>(
         match accepted {
             Ok((stream, peer)) => {
                 failures = 0;
-                begin(stream, peer, tls, &shared, &handler, &stopped);
+                begin(stream, peer, transport, &shared, &handler, &stopped);
             }
             Err(error) => {
                 shared.stats.accept_errors.fetch_add(1, Ordering::Relaxed);
@@ -312,7 +379,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 fn begin<H, F>(
     stream: TcpStream,
     peer: SocketAddr,
-    tls: bool,
+    transport: Transport,
     shared: &Arc<Shared>,
     handler: &Arc<H>,
     stopped: &watch::Receiver<()>,
@@ -320,6 +387,7 @@ fn begin<H, F>(
     H: Fn(Accepted) -> F + Send + Sync + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
+    let tls = transport == Transport::Tls;
     shared.stats.accepted.fetch_add(1, Ordering::Relaxed);
     let slot = shared.gate.admit(match &stream {
         TcpStream::Os(socket) => socket.as_raw_fd() as u64,
@@ -331,10 +399,10 @@ fn begin<H, F>(
     let (shared, handler, mut stopped) = (Arc::clone(shared), Arc::clone(handler), stopped.clone());
     leveret_host::spawn(async move {
         // Boxed, so that an open connection's task does not keep this memory.
-        let prepared = Box::pin(prepare(stream, peer, tls, &shared, slot));
+        let prepared = Box::pin(prepare(stream, peer, transport, &shared, slot));
         let prepared = tokio::select! {
             prepared = prepared => prepared,
-            _ = stopped.changed() => return,
+            Err(_) = stopped.changed() => return,
         };
         match prepared {
             Ok(None) => {}
@@ -390,18 +458,30 @@ impl Failure {
 async fn prepare(
     mut stream: TcpStream,
     socket_peer: SocketAddr,
-    tls: bool,
+    transport: Transport,
     shared: &Shared,
     slot: ConnectionSlot,
 ) -> Result<Option<Accepted>, Failure> {
-    let net = &shared.net;
+    let (tls, is_unix) = (transport == Transport::Tls, transport == Transport::Unix);
+    let net = if is_unix {
+        &shared.unix_net
+    } else {
+        &shared.net
+    };
     let limit = Duration::from_millis(net.tls_handshake_timeout_ms);
-    set_options(&stream, &net.tcp)?;
     let socket_peer = canonical(socket_peer);
+    let (local, locality) = if is_unix {
+        (crate::unix::LOCAL_ADDRESS, Locality::Local)
+    } else {
+        set_options(&stream, &net.tcp)?;
+        let local = canonical(stream.local_addr()?);
+        (local, Locality::of_address(socket_peer.ip()))
+    };
     let mut origin = Origin {
         peer: socket_peer,
-        local: canonical(stream.local_addr()?),
-        locality: Locality::of_address(socket_peer.ip()),
+        local,
+        locality,
+        is_unix,
     };
     if net.proxy_protocol {
         let trusted = &net.proxy_trusted;
@@ -438,6 +518,7 @@ async fn prepare(
     Ok(Some(Accepted {
         stream,
         origin,
+        net: Arc::clone(net),
         tls,
         slot,
     }))

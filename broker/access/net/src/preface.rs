@@ -32,6 +32,8 @@ pub struct Origin {
     pub local: SocketAddr,
     /// Whether the client is local, as far as the socket and its PROXY header show.
     pub locality: Locality,
+    /// The socket is a Unix socket, so it has no addresses and no options of TCP.
+    pub is_unix: bool,
 }
 
 impl Origin {
@@ -71,7 +73,8 @@ impl Origin {
             tracing::warn!(
                 %proxy,
                 "ignoring the PROXY headers of an untrusted address; its clients appear with that \
-                 address. If it is your proxy, add it to leveret.proxy_protocol.trusted"
+                 address. If it is your proxy, add it to leveret.proxy_protocol.trusted, or set \
+                 listeners.unix.proxy_protocol for a Unix socket"
             );
         }
         Ok(())

@@ -20,7 +20,12 @@ pub struct Counters {
 
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
+    /// Includes `of_others`.
     open: AtomicU64,
+    /// The open connections of other listeners that share this limit.
+    of_others: AtomicU64,
+    /// The limit on `open`.
+    max: AtomicU64,
     pub(crate) accepted: AtomicU64,
     over_limit: AtomicU64,
     pub(crate) failed: AtomicU64,
@@ -38,9 +43,22 @@ impl Stats {
         }
     }
 
+    pub(crate) fn max(&self) -> u64 {
+        self.max.load(Ordering::Relaxed)
+    }
+
+    /// Sets the limit. Connections beyond a lowered one stay open.
+    pub(crate) fn set_max(&self, max: Option<u64>) {
+        self.max.store(max.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn of_others(&self) -> u64 {
+        self.of_others.load(Ordering::Relaxed)
+    }
+
     /// Takes a connection slot, unless `max` connections are open.
-    pub(crate) fn open(self: &Arc<Self>, max: Option<u64>) -> Option<ConnectionSlot> {
-        if self.open.fetch_add(1, Ordering::Relaxed) >= max.unwrap_or(u64::MAX) {
+    pub(crate) fn open(self: &Arc<Self>, max: u64) -> Option<ConnectionSlot> {
+        if self.open.fetch_add(1, Ordering::Relaxed) >= max {
             self.open.fetch_sub(1, Ordering::Relaxed);
             self.over_limit.fetch_add(1, Ordering::Relaxed);
             return None;
@@ -66,7 +84,7 @@ pub struct ConnectionSlot {
 
 /// The `connection_max` of some listeners, for others to share.
 #[derive(Debug, Clone)]
-pub struct ConnectionLimit(pub(crate) Arc<Stats>, pub(crate) Option<u64>);
+pub struct ConnectionLimit(pub(crate) Arc<Stats>);
 
 impl ConnectionSlot {
     /// The number of the socket's file descriptor, and the first number that is not for connections.
@@ -78,7 +96,10 @@ impl ConnectionSlot {
     pub fn release(&self) {
         if !self.is_released.swap(true, Ordering::Relaxed) {
             self.stats.open.fetch_sub(1, Ordering::Relaxed);
-            self.outer.iter().for_each(|outer| outer.release());
+            if let Some(outer) = &self.outer {
+                outer.release();
+                outer.stats.of_others.fetch_sub(1, Ordering::Relaxed);
+            }
         }
     }
 
@@ -89,8 +110,9 @@ impl ConnectionSlot {
 
     /// Also takes a slot of `limit`, if one is free.
     pub(crate) fn within(mut self, limit: Option<&ConnectionLimit>) -> Option<Self> {
-        if let Some(ConnectionLimit(stats, max @ Some(_))) = limit {
-            self.outer = Some(Box::new(stats.open(*max)?));
+        if let Some(ConnectionLimit(stats)) = limit {
+            self.outer = Some(Box::new(stats.open(stats.max())?));
+            stats.of_others.fetch_add(1, Ordering::Relaxed);
         }
         Some(self)
     }

@@ -124,6 +124,7 @@ async fn stopping_the_listeners_keeps_open_connections() {
 
     let (address, serving) = (server.address, server.serving);
     within(serving.stop()).await;
+    drop(server.listeners);
     assert!(TcpStream::connect(address).await.is_err());
     closed(&mut in_handshake).await;
     converse(&mut client, &mut accepted.stream).await;

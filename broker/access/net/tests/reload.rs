@@ -95,10 +95,12 @@ async fn reopened_listener_keeps_its_certificate_if_the_files_are_broken() {
         .unwrap();
     let _accepted = server.accepted().await;
     files.write("cert.pem", "broken");
-    let stopped = within(server.serving.stop()).await;
+    within(server.serving.stop()).await;
+    let mut listeners = server.listeners;
+    listeners.close(|_| true);
     assert!(Listeners::bind(&config.amqp_listener()).await.is_err());
 
-    let listeners = Listeners::again(&stopped).await.unwrap();
+    listeners.listen(&[]).await.unwrap();
     let address = listeners.local_addrs()[0].address;
     let serving = listeners.accept(|accepted| async move {
         let _accepted = accepted;

@@ -120,6 +120,7 @@ pub use tools::{backup, messages};
 pub use wiring::node::Node;
 pub use wiring::node::admin_handler::{AdminHandler, RunCommand, external_commands};
 pub use wiring::node::query_table;
+pub use wiring::node::reconfigure::Reconfiguration;
 pub use wiring::{cluster_node, trace};
 
 pub(crate) use base::{DISK_FULL, default_name};

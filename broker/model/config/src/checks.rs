@@ -19,6 +19,18 @@ pub(crate) fn conflicts(config: &Draft, mut problem: impl FnMut(&str, &str)) {
         problem(key, &format!("`{key}` must be a multiple of 4096"));
     }
 
+    for (key, path) in [
+        ("management.path_prefix", &config.management.path),
+        ("prometheus.path", &config.prometheus.path),
+    ] {
+        // The router takes these for patterns, and panics on most of them.
+        let is_pattern = |part: &str| part.starts_with([':', '*']) || part.contains(['{', '}']);
+        if path.split('/').any(is_pattern) {
+            let text = "must have no braces, and no part that starts with `:` or `*`";
+            problem(key, &format!("`{key}` {text}"));
+        }
+    }
+
     let backend = "credential_validator.validation_backend";
     if config.needs_password_pattern && config.restrictions.passwords.pattern.is_none() {
         let text = format!("`{backend} = {PATTERN_VALIDATOR}` needs `credential_validator.regexp`");
@@ -52,6 +64,12 @@ fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
             "listeners.ssl",
             "`listeners.ssl` needs `ssl_options.certfile`",
         );
+    }
+    for (name, certificate) in tls.sni.iter() {
+        if certificate.cert_file.is_none() {
+            let text = format!("`ssl_options.sni.{name}` needs `ssl_options.sni.{name}.certfile`");
+            problem("ssl_options.sni", &text);
+        }
     }
     let is_used = config.has_tls_listener();
     if is_used && tls.verify_peer && tls.ca_file.is_none() {

@@ -94,6 +94,10 @@ impl Draft {
         }
     }
 
+    pub(crate) fn sni_certificate(&mut self) -> &mut crate::SniCertificate {
+        self.config.tls.sni.entry(&self.name)
+    }
+
     pub(crate) fn default_limits(&mut self) -> &mut DefaultLimits {
         let all = &mut self.config.restrictions.default_limits;
         all.entry(self.name.clone()).or_default()

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::macros::settings;
-use crate::{ListenAddr, ListenHost, TlsConfig};
+use crate::{ListenAddr, ListenHost, TlsConfig, UnixSocket};
 
 settings! {
     /// An HTTP service: the API or the metrics endpoint.
@@ -12,6 +12,8 @@ settings! {
         pub ip: Option<IpAddr>,
         /// The plain port, when there is one.
         pub port: Option<u16>,
+        /// The Unix socket.
+        pub unix: UnixSocket,
         /// The first segment of every path.
         pub path: String,
         /// Whether the metrics at `path` have series for each queue, connection and channel.

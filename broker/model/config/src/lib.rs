@@ -7,7 +7,7 @@
 //! A node gets its [`Config`] from [`Config::for_server`] or [`Config::for_rabbitmq_server`].
 //! [`Config::from_text`] reads one text in the syntax of `rabbitmq.conf`, for tests.
 //!
-//! Deliberately absent: changing anything while the node runs.
+//! [`Config::reloaded`] says what a running node takes from a configuration that is read again.
 
 #![forbid(unsafe_code)]
 
@@ -44,6 +44,7 @@ mod protocol;
 mod protocols;
 mod queues;
 mod reader;
+mod reload;
 mod report;
 mod restrictions;
 mod sources;
@@ -79,18 +80,21 @@ pub use logging::{
     LogOutput, Rotation, Schedule, SyslogServer, SyslogTransport, TimeFormat,
 };
 pub use named::Named;
-pub use net::{ListenAddr, ListenHost, ListenerSettings, NetConfig, Network, TcpOptions};
+pub use net::{
+    ListenAddr, ListenHost, ListenerSettings, NetConfig, Network, TcpOptions, UnixSocket,
+};
 pub use node::{JournalConfig, NodeConfig, ScrubSettings};
 pub use page::reference;
 pub use plugins::{EventExchangeSettings, Interceptors, ShovelSettings};
 pub use protocol::Protocol;
 pub use protocols::{Amqp10Settings, MqttSettings, ProtocolSettings, Protocols, StompSettings};
 pub use queues::{DeadLetterSettings, DefaultPrefetch, LeaderLocator, QueuesConfig};
+pub use reload::Changes;
 pub use restrictions::{
     ApiRestrictions, CountLimits, DefaultLimits, DefaultPolicy, DefaultUser, PasswordRules,
     Restrictions,
 };
 pub use sources::{Variables, argument_variables, setting_variables};
 pub use stream::StreamSettings;
-pub use tls::{CertLogin, SanKind, TlsConfig, TlsFileOptions, TlsVersion};
+pub use tls::{CertLogin, SanKind, SniCertificate, TlsConfig, TlsFileOptions, TlsVersion};
 pub use tls_limits::TlsLimits;

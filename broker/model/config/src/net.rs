@@ -1,6 +1,7 @@
 //! The addresses and the socket options of listeners.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 
 use crate::TlsConfig;
 use crate::macros::settings;
@@ -12,6 +13,8 @@ settings! {
         pub tcp_listeners: Vec<ListenAddr> = vec![ListenAddr::loopback(5672)],
         /// TLS listeners.
         pub tls_listeners: Vec<ListenAddr>,
+        /// The Unix socket.
+        pub unix: UnixSocket,
         /// From the accepted (and, with TLS, encrypted) socket to `connection.open-ok`, in
         /// milliseconds; `None` is unlimited.
         pub handshake_timeout_ms: Option<u64> = Some(10_000),
@@ -26,6 +29,17 @@ settings! {
         pub proxy_trusted: Vec<Network>,
         /// Options of the listening and accepted sockets.
         pub tcp: TcpOptions,
+    }
+
+    /// A listener in the file system.
+    #[derive(Eq)]
+    struct UnixSocket {
+        /// The socket's file; `None` if the service has no such listener.
+        pub path: Option<PathBuf>,
+        /// The file's permissions.
+        pub mode: u32 = 0o600,
+        /// Every connection begins with a PROXY header.
+        pub proxy_protocol: bool,
     }
 
     /// TCP options.
@@ -47,7 +61,7 @@ settings! {
 }
 
 /// The settings of one protocol's listeners.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct ListenerSettings {
     /// The addresses and the socket options.
     pub net: NetConfig,

@@ -7,6 +7,7 @@ use crate::kind::Kind;
 
 const INTRODUCTION: &str = "\
 `$name` stands for one word of your choice. Keys that share a row have the same meaning, each for its own listener, protocol or backend.
+A [reload](#reloading) applies every key except those marked *Restart*.
 The tables omit upper bounds above two billion; the error for an invalid value names the exact range.
 
 | value | is written as |
@@ -86,7 +87,13 @@ fn described(key: &KeySpec, named_forms: &[(&str, String)]) -> String {
         "" => String::new(),
         default => format!("`{default}`"),
     };
-    format!("{value} | {default} | {}", key.meaning)
+    let has_setting = key.effect == Effect::Used && !matches!(key.kind, Kind::Absent(_));
+    let mark = if key.needs_restart && has_setting {
+        "*Restart.* "
+    } else {
+        ""
+    };
+    format!("{value} | {default} | {mark}{}", key.meaning)
 }
 
 /// The unit of a number, with its bounds.

@@ -274,6 +274,7 @@ impl Config {
         let service = protocols.of(protocol);
         let mut net = self.net.clone();
         [net.tcp_listeners, net.tls_listeners] = protocols.addresses(protocol);
+        net.unix = Default::default();
         net.proxy_protocol = service.proxy_protocol;
         net.connection_max = service.connections_max;
         net.tcp = service.tcp.clone();

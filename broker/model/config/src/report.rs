@@ -103,6 +103,16 @@ fn listeners(config: &Config, inter_node: Option<ListenAddr>) -> Vec<String> {
             _ => format!("{protocol} on {address}"),
         }));
     }
+    for (protocol, socket) in [
+        ("amqp", &net.unix),
+        ("http", &api.unix),
+        ("http/prometheus", &metrics.unix),
+    ] {
+        if let Some(path) = &socket.path {
+            let (path, mode) = (path.display(), socket.mode);
+            lines.push(format!("{protocol} on {path} with mode {mode:04o}"));
+        }
+    }
     lines
 }
 

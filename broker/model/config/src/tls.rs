@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::TlsLimits;
 use crate::macros::settings;
+use crate::{Named, TlsLimits};
 
 settings! {
     /// The TLS settings of a listener. It reads the files, and again when they change.
@@ -16,6 +16,8 @@ settings! {
         pub cert_file: Option<PathBuf>,
         /// PEM, this server's private key.
         pub key_file: Option<PathBuf>,
+        /// Further certificates, for the clients that ask for one of their names.
+        pub sni: Named<SniCertificate>,
         /// `verify_peer`: ask for a client certificate and check it.
         pub verify_peer: bool,
         /// Refuse clients without a certificate. Only with `verify_peer`.
@@ -36,6 +38,24 @@ settings! {
 }
 
 impl TlsConfig {
+    /// The settings for each certificate of the listener, starting with the default one. They differ
+    /// in nothing else, so a client cannot avoid a check by its choice of a name.
+    pub fn by_certificate(&self) -> Vec<TlsConfig> {
+        let default = TlsConfig {
+            sni: Named::default(),
+            ..self.clone()
+        };
+        let mut all = vec![default.clone()];
+        for certificate in self.sni.values() {
+            let mut tls = default.clone();
+            tls.cert_file.clone_from(&certificate.cert_file);
+            tls.key_file.clone_from(&certificate.key_file);
+            tls.files.password.clone_from(&certificate.password);
+            all.push(tls);
+        }
+        all
+    }
+
     pub(crate) fn has_certificate(&self) -> bool {
         self.cert_file.is_some() || self.key_file.is_some()
     }
@@ -52,6 +72,7 @@ impl TlsConfig {
         if self.has_certificate() {
             tls.cert_file.clone_from(&self.cert_file);
             tls.key_file.clone_from(&self.key_file);
+            tls.sni = Named::default();
         } else {
             tls.files.inherit(&amqp.files);
         }
@@ -59,6 +80,21 @@ impl TlsConfig {
             tls.ca_file.clone_from(&self.ca_file);
         }
         tls
+    }
+}
+
+/// A certificate that a listener chooses by Server Name Indication (SNI).
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct SniCertificate {
+    pub(crate) cert_file: Option<PathBuf>,
+    pub(crate) key_file: Option<PathBuf>,
+    pub(crate) password: Option<String>,
+}
+
+impl fmt::Debug for SniCertificate {
+    /// Omits the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SniCertificate({:?})", self.cert_file)
     }
 }
 

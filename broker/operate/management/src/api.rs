@@ -107,7 +107,7 @@ impl Api {
     }
 
     /// The node's configuration.
-    pub(crate) fn config(&self) -> &Config {
+    pub(crate) fn config(&self) -> Arc<Config> {
         self.node.config()
     }
 

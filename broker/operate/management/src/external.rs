@@ -128,13 +128,14 @@ pub(crate) async fn resolve(api: &Api, caller: &Caller) -> Result<()> {
     let (Some(auth), Some(identity)) = (api.node.auth(), caller.identity.clone()) else {
         return Err(unavailable());
     };
-    let resolved = on_backends(auth, async move { identity.resolve().await }).await;
+    let resolved = on_backends(&auth, async move { identity.resolve().await }).await;
     resolved.map_err(|_| unavailable())
 }
 
 /// The ways to log in that the page offers.
 pub(crate) fn settings(api: &Api) -> Value {
-    let sso = api.node.auth().and_then(|auth| auth.single_sign_on());
+    let auth = api.node.auth();
+    let sso = auth.as_ref().and_then(|auth| auth.single_sign_on());
     sso.map_or_else(|| json!({"oauth_enabled": false}), |sso| sso.settings())
 }
 
@@ -148,7 +149,7 @@ pub(crate) async fn sign_on(api: &Api, origin: Option<HeaderValue>, body: &[u8])
         .auth()
         .filter(|auth| auth.single_sign_on().is_some());
     let auth = auth.ok_or_else(Failure::missing)?;
-    let (shared, mut request) = (Arc::clone(auth), Value::Object(crate::json::body(body)?));
+    let (shared, mut request) = (Arc::clone(&auth), Value::Object(crate::json::body(body)?));
     request["origin"] = origin
         .as_ref()
         .and_then(|header| header.to_str().ok())
@@ -159,7 +160,7 @@ pub(crate) async fn sign_on(api: &Api, origin: Option<HeaderValue>, body: &[u8])
             None => Ok(Value::Null),
         }
     };
-    on_backends(auth, step)
+    on_backends(&auth, step)
         .await
         .map_err(|denial| match denial {
             Denial::Refused(reason) => Failure::bad_request(reason),

@@ -3,7 +3,6 @@
 mod body;
 mod scrape;
 
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +17,10 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_audit::{Origin, Via};
 use leveret_config::{ApiRestrictions, ApiStatistics, CorsSettings, HttpConfig};
-use leveret_net::{Locality, WorkTracker};
+use leveret_net::WorkTracker;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use self::body::body_of;
 use self::scrape::scrape;
@@ -154,33 +153,43 @@ impl Http {
     }
 
     /// Serves a connection until it is over. When the node stops, the connection closes after the
-    /// response to its request in flight.
-    pub async fn serve(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send, peer: SocketAddr) {
-        let (router, rules) = (self.router.clone(), Arc::clone(&self.rules));
-        let (seat, cors) = (Arc::<Seat>::default(), Arc::clone(&self.cors));
-        let statistics = self.statistics;
+    /// response to its request in flight. Each request gets the `current` service, so a reload
+    /// reaches the connections that a client keeps open.
+    pub async fn serve(
+        current: watch::Receiver<Http>,
+        io: impl AsyncRead + AsyncWrite + Unpin + Send,
+        origin: leveret_net::Origin,
+    ) {
+        let (peer, seat) = (origin.peer, Arc::<Seat>::default());
+        let mut work = current.borrow().clients.begin();
         let service = hyper::service::service_fn(move |request: hyper::Request<_>| {
+            let Http {
+                router,
+                rules,
+                cors,
+                statistics,
+                ..
+            } = current.borrow().clone();
             let mut request = request.map(Body::new);
             if let Some(uri) = without_last_slash(request.uri()) {
                 *request.uri_mut() = uri;
             }
-            let locality =
-                Locality::of_address(peer.ip()).with_request(request.headers(), &cors.origins);
+            let locality = origin
+                .locality
+                .with_request(request.headers(), &cors.origins);
             request.extensions_mut().insert(Peer {
                 address: peer,
                 locality,
             });
             request.extensions_mut().insert(statistics);
             request.extensions_mut().insert(Arc::clone(&seat));
-            let response = crate::cors::serve(Arc::clone(&cors), router.clone(), request);
-            let rules = Arc::clone(&rules);
+            let response = crate::cors::serve(cors, router, request);
             async move {
                 let mut response = response.await?;
                 restrictions::set_headers(&rules, &mut response);
                 Ok::<_, !>(response)
             }
         });
-        let mut work = self.clients.begin();
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             // hyper reads the date from the operating system.
@@ -539,7 +548,7 @@ async fn enter(
     let credentials = credentials.ok_or_else(login::failed)?;
     leveret_auth::printable_name(&credentials.0).clone_into(user);
     let caller = match api.node.auth() {
-        Some(auth) => external::log_in(api, auth, credentials, peer, vhost.clone()).await?,
+        Some(auth) => external::log_in(api, &auth, credentials, peer, vhost.clone()).await?,
         None => log_in(api, credentials, peer).await?,
     };
     user.clone_from(&caller.name);

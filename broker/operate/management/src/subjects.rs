@@ -143,7 +143,7 @@ pub trait LocalNode: Send + Sync {
     /// This node's name.
     fn name(&self) -> &str;
     /// The configuration. Does not block.
-    fn config(&self) -> &Config;
+    fn config(&self) -> Arc<Config>;
     /// Names and descriptions of RabbitMQ's feature flags, which are all enabled.
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
     /// Each listener certificate's port, file and expiry in Unix milliseconds (`None` if
@@ -152,7 +152,7 @@ pub trait LocalNode: Send + Sync {
     /// The latest diagnosis, which a call may refresh. `None` until the first one has ended.
     fn health(&self) -> Option<Arc<Health>>;
     /// The authentication backends, or `None` if only stored users log in. Does not block.
-    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>>;
+    fn auth(&self) -> Option<Arc<leveret_auth::Auth>>;
     /// This node's login attempts.
     fn logins(&self) -> &Logins;
     /// This node's audit trail. Does not block.

@@ -70,7 +70,7 @@ fn connect(
 }
 
 /// Accepts clients of `protocol` on `listeners`, and serves each in a task of the current runtime.
-pub fn accept(listeners: Listeners, node: Arc<Node>, protocol: Protocol) -> Serving {
+pub fn accept(listeners: &Listeners, node: Arc<Node>, protocol: Protocol) -> Serving {
     let listeners = listeners.behind_balancer(HEALTH_CHECK);
     let listeners = listeners.logging_to(node.base().refusal_log());
     listeners.accept(move |accepted| serve(Arc::clone(&node), accepted, protocol))
@@ -83,12 +83,8 @@ async fn read_optional_proxy_header(
     accepted: &mut Accepted,
     protocol: Protocol,
 ) -> Option<()> {
-    let net = &node.config().net;
-    let is_required = match protocol {
-        Protocol::Amqp => net.proxy_protocol,
-        _ => node.config().protocols.of(protocol).proxy_protocol,
-    };
-    if is_required {
+    let net = &accepted.net;
+    if net.proxy_protocol {
         return Some(());
     }
     let origin = &mut accepted.origin;
@@ -131,6 +127,8 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
         within: false,
         for_http: false,
     };
+    // A write to a Unix socket fails as soon as its client is gone.
+    let is_tcp = !accepted.origin.is_unix;
     let facts = accepted.tls.as_ref().map_or_else(Vec::new, |it| it.facts());
     let (slot, mut stream) = (Arc::new(accepted.slot), accepted.stream);
     if protocol == Protocol::Amqp {
@@ -147,10 +145,11 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
             ));
             connection.client_mut().login.set_slot(&slot);
             connection.client_mut().login.add_facts(facts);
-            return drive(node, stream, Some(Probe::new()), connection, start).await;
+            return drive(node, stream, is_tcp.then(Probe::new), connection, start).await;
         }
     }
-    let mqtt = &node.sessions().protocols().mqtt;
+    let protocols = node.sessions().protocols();
+    let mqtt = &protocols.mqtt;
     let has_id = protocol.carried() == Protocol::Mqtt && mqtt.client_id_from_certificate;
     let client_id = has_id.then(|| stream.certificate_name(mqtt.client_id_name));
     let (mut stream, http_login): (Box<dyn ByteStream>, _) = if protocol.is_web() {
@@ -158,7 +157,7 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
         let request = Box::pin(websocket::accept(
             stream,
             protocol,
-            node.sessions().protocols(),
+            &protocols,
             &mut peer.locality,
         ));
         match tokio::time::timeout(time_left(), request).await {
@@ -179,12 +178,13 @@ async fn serve(node: Arc<Node>, mut accepted: Accepted, protocol: Protocol) {
             Err(_) => return refuse(&node, peer.peer, HANDSHAKE_TIMEOUT),
         };
     }
+    drop(protocols);
     let mut connection = connect(&node, peer, protocol, &start.input, http_login);
     let client = connection.client_mut();
     client.login.set_certificate_client_id(client_id.flatten());
     client.login.set_slot(&slot);
     client.login.add_facts(facts);
-    drive(node, stream, Some(Probe::new()), connection, start).await;
+    drive(node, stream, is_tcp.then(Probe::new), connection, start).await;
 }
 
 /// Logs why a socket is closed before it has a session.

@@ -125,10 +125,11 @@ pub(super) struct Start {
 
 impl Start {
     pub fn now(node: &Node, protocol: Protocol) -> Start {
-        let settings = node.sessions().protocols().of(protocol.carried());
+        let config = node.config();
+        let settings = config.protocols.of(protocol.carried());
         let timeout = settings
             .login_timeout_ms
-            .or(node.config().net.handshake_timeout_ms);
+            .or(config.net.handshake_timeout_ms);
         Start {
             login_by_ms: timeout.map_or(u64::MAX, |ms| node.now_ms() + ms),
             input: Vec::new(),

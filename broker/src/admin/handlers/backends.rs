@@ -27,7 +27,7 @@ pub fn list(node: &Node) -> super::Result {
 }
 
 pub fn clear_cache(node: &Node) -> super::Result {
-    node.rules().auth().inspect(|auth| auth.clear_cache());
+    node.rules().clear_auth_caches();
     Ok(Output::Done.into())
 }
 

@@ -91,6 +91,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "export_definitions" => definitions::export,
         "import_definitions" => plans::run,
         "set_vm_memory_high_watermark" | "set_disk_free_limit" => node::set_limit,
+        "reload_config" => |node, _| super::reload::run(node),
         "status" => node::status,
         "cluster_status" => |node, _| cluster::status(node),
         "join_cluster" => cluster::join,

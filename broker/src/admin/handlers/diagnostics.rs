@@ -215,7 +215,7 @@ pub fn log_destinations(node: &Node) -> Vec<String> {
 pub fn log(node: &Node, request: &Request) -> Result {
     let mut paths = log_destinations(node);
     if request.flag("all") {
-        let files = crate::logging::category_files(node.config(), log_file(node).as_deref());
+        let files = crate::logging::category_files(&node.config(), log_file(node).as_deref());
         paths.extend(files.keys().map(|path| path.display().to_string()));
     }
     let text: String = paths.iter().map(|path| format!("{path}\n")).collect();

@@ -54,7 +54,8 @@ pub fn peers(node: &Node) -> Result {
 
 /// `erlang_cookie_hash`: the hash that RabbitMQ would print for the same cookie.
 pub fn cookie_hash(node: &Node) -> Result {
-    let file = node.config().cluster.cookie_file.as_deref();
+    let config = node.config();
+    let file = config.cluster.cookie_file.as_deref();
     let file = file.ok_or_else(|| {
         let text = "the node has no cookie: cluster.cookie_file is not set";
         Failure::new(exit::UNAVAILABLE, text)

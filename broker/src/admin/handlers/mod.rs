@@ -39,6 +39,7 @@ mod plans;
 pub(super) mod plugins;
 mod policies;
 mod queues;
+mod reload;
 mod replicas;
 mod serving;
 mod shovels;

@@ -52,7 +52,7 @@ pub(super) fn add(node: &Node, report: &mut NodeReport, is_full: bool) {
     report.log_files = super::diagnostics::log_destinations(node);
     let plugins = super::plugins::enabled(node).into_iter();
     report.plugins = plugins.map(str::to_owned).collect();
-    let anonymous = node.sessions().protocols().anonymous_login(Protocol::Amqp);
+    let anonymous = config.protocols.anonymous_login(Protocol::Amqp);
     let mechanisms = config
         .access
         .mechanisms

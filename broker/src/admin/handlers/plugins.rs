@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use leveret_config::Protocol;
 use leveret_ctl::plugin_listing::{self, Enabled};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
 use leveret_node::event_backlog::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
 use leveret_storage::disk::{HostDisk, small};
@@ -17,7 +16,8 @@ use serde_json::json;
 
 use super::backends::is_in_use;
 use super::{Handled, Result, arg, refused};
-use crate::listeners::{http, optional, plugin_list};
+use crate::listeners::set::ListenerSet;
+use crate::listeners::{optional, plugin_list};
 use leveret_ctl::enabled_plugins;
 use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
 
@@ -45,8 +45,7 @@ fn explicit(node: &Node) -> Result<BTreeSet<String>> {
 /// Applies `enable`, `disable` or `set` to the explicitly enabled plugins. `events_on` is the
 /// wanted state of the event exchange, if the command has one.
 fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> Result {
-    static WRITER: WaitMutex<()> = WaitMutex::new(());
-    let _writer = WRITER.lock();
+    let _writer = crate::reload::SETTINGS_WRITER.lock();
     let before = stored(node)?;
     let were_on = enabled(node);
     let durable = match events_on {
@@ -67,8 +66,8 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
         small::replace(&HostDisk, &path, text.as_bytes()).map_err(file_error)?;
     }
-    optional::follow_plugins(node);
-    http::follow_plugins(node).map_err(|error| Failure::new(exit::UNAVAILABLE, error))?;
+    let followed = ListenerSet::of(node).map_or(Ok(()), |listeners| listeners.follow_plugins());
+    followed.map_err(|error| Failure::new(exit::UNAVAILABLE, error))?;
     let mut are_on = enabled(node);
     if let Some(on) = events_on {
         are_on.retain(|name| *name != event_backlog::PLUGIN);
@@ -279,7 +278,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
             .iter()
             .any(|name| name == protocol.plugin() || name == protocol.carried().plugin())
     };
-    let configured = optional::configured(node);
+    let configured = optional::configured(&node.config(), plugin_list::get().as_deref());
     let is_configured = |protocol| node.config().listener_with(protocol, &configured).is_some();
     if let Some(kept) = Protocol::OPTIONAL
         .into_iter()
@@ -287,7 +286,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
     {
         let text = format!(
             "nothing was done: the configuration turns {} on. Remove it there, and \
-             restart the node",
+             run `leveret ctl reload_config`",
             kept.plugin()
         );
         return Err(Failure::new(exit::UNAVAILABLE, text));

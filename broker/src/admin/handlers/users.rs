@@ -31,7 +31,7 @@ pub fn authenticate(node: &Node, request: &Request) -> Result {
     let (name, password) = (arg(request, 0)?, arg(request, 1)?);
     let api = node.extension::<leveret_management::ApiSlot>().get();
     let checked = match node.rules().auth().zip(api) {
-        Some((auth, api)) => api.check_login(auth, name, password),
+        Some((auth, api)) => api.check_login(&auth, name, password),
         None => node
             .topology()
             .authenticate(name, password.as_bytes())

@@ -44,6 +44,8 @@ pub struct Acceptor {
     pub(super) verifier: Arc<Verifier>,
     /// `None` if `reuse_sessions` is off.
     pub(super) sessions: Option<Arc<Mutex<Sessions>>>,
+    /// The DNS names of the certificate, in lower case.
+    pub(super) names: Vec<String>,
     credentials: Credentials,
 }
 
@@ -82,6 +84,7 @@ pub(super) fn load(config: &TlsConfig) -> Result<Acceptor, TlsError> {
     credentials.check_own_algorithms()?;
     let identity = credentials.identity();
     let identity = identity.ok_or(TlsError::Missing("ssl_options.certfile"))?;
+    let names = super::sni::names(&identity.cert);
     let provider = provider(&config.limits, identity.key.algorithm())?;
     let versions = leveret_tls::versions(&provider);
     let mut verifier = credentials.verifier();
@@ -104,6 +107,7 @@ pub(super) fn load(config: &TlsConfig) -> Result<Acceptor, TlsError> {
         config,
         verifier,
         sessions: reuses_sessions.then(Arc::default),
+        names,
         credentials,
     })
 }

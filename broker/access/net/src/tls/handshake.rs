@@ -62,7 +62,7 @@ impl Handshakes {
         };
         let hello = hello?;
         // The files may have been reloaded while the client has delayed its hello.
-        let acceptor = state.current();
+        let acceptor = state.for_name(hello.client_hello().server_name());
         let chain = Arc::new(OnceLock::new());
         let mut config = acceptor.config.clone();
         if let Some(sessions) = &acceptor.sessions {

@@ -137,6 +137,7 @@ pub fn plain_config() -> Config {
 
 /// A server whose accepted connections are handed to the test.
 pub struct Server {
+    pub listeners: Listeners,
     pub serving: Serving,
     pub address: SocketAddr,
     accepted: mpsc::UnboundedReceiver<Accepted>,
@@ -155,6 +156,7 @@ impl Server {
             }
         });
         Self {
+            listeners,
             serving,
             address,
             accepted,

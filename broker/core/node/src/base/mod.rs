@@ -10,6 +10,7 @@ pub(crate) mod call_views;
 mod client_reports;
 pub(crate) mod clock;
 pub(crate) mod cluster_config;
+pub(crate) mod current_config;
 pub mod data_dir;
 pub mod event_backlog;
 pub(crate) mod listeners;

@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use crate::base::alarms::Blocker;
 use crate::base::call_views::CallViews;
 use crate::base::clock::Clock;
+use crate::base::current_config::CurrentConfig;
 use crate::base::event_backlog::Events;
 use crate::base::listeners::ListenerAddresses;
 use crate::base::long_work::LongWork;
@@ -37,7 +38,10 @@ pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 = leveret_config::CLUSTER_MESSAG
 /// A node's configuration, clocks, stores, topology, alarms and counters. It knows no queue group
 /// and no peer, and each field guards its own state.
 pub struct Base {
-    pub(crate) config: Config,
+    /// The configuration of the start. Read only the settings that need a restart here, and all
+    /// others from [`Base::current_config()`].
+    pub(crate) config: Arc<Config>,
+    pub(crate) current_config: CurrentConfig,
     pub(crate) name: String,
     pub(crate) clock: Clock,
     pub(crate) queue_time: QueueTime,
@@ -90,10 +94,17 @@ impl HasDataVersion for Base {
 }
 
 impl Base {
+    /// The configuration after the latest reload. This takes a lock; on a message's path, use the
+    /// session's copy.
+    pub fn current_config(&self) -> Arc<Config> {
+        self.current_config.get()
+    }
+
     /// The ports of AMQP and of the HTTP API, by which the CLI finds one from the URL of the other.
     /// Each is a word such as `amqp:5672` or `https:15671/prefix`.
     pub fn ports(&self) -> String {
-        let prefix = self.config.management.path.trim_matches('/');
+        let config = self.current_config();
+        let prefix = config.management.path.trim_matches('/');
         let amqp = self
             .addresses
             .listeners()

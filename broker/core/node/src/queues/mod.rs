@@ -234,7 +234,7 @@ impl Queues {
     #[inline]
     pub fn message_bytes_max(&self) -> u64 {
         const STANDALONE_MAX: u64 = leveret_config::STANDALONE_MESSAGE_BYTES_MAX;
-        let configured = self.base.config.limits.max_message_size;
+        let configured = self.base.current_config.message_bytes_max();
         if self.is_replicated() {
             configured.min(CLUSTER_MESSAGE_BYTES_MAX)
         } else {

@@ -94,7 +94,7 @@ impl ClientSession {
     /// Gives a new AMQP 0-9-1 channel the `default_consumer_prefetch`. The broker's own clients
     /// choose their prefetch themselves.
     pub fn set_default_prefetch(&mut self, channel: &mut SessionChannel) {
-        let prefetch = self.base.config.queues.default_prefetch;
+        let prefetch = self.config.queues.default_prefetch;
         let is_own = self
             .info
             .as_ref()

@@ -102,7 +102,7 @@ impl ClientSession {
         let limits = [
             (
                 "connections (connection_max)",
-                self.base.config.net.connection_max,
+                self.base.current_config().net.connection_max,
                 all,
             ),
             (

@@ -98,6 +98,7 @@ pub(crate) use topology::history::{PauseHistory, ResumeHistory};
 pub struct ClientSession {
     pub(crate) base: Arc<Base>,
     parts: Arc<Sessions>,
+    config: Arc<Config>,
     /// Receives deliveries and events for this connection from other threads.
     outbox: Arc<Outbox>,
     /// The connection's id, which identifies it as the owner of exclusive queues.
@@ -137,10 +138,10 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
-    /// The node's configuration.
+    /// The node's configuration when the client connected. A reload does not change it.
     #[inline]
     pub fn config(&self) -> &Config {
-        &self.base.config
+        &self.config
     }
 
     /// Creates the session of a client that has just connected. `protocol` is its name in
@@ -167,6 +168,7 @@ impl ClientSession {
             deliveries: Deliveries::new(parts, &outbox),
             base: Arc::clone(&parts.base),
             parts: Arc::clone(parts),
+            config: parts.base.current_config(),
             outbox,
             id,
             principal,
@@ -290,8 +292,8 @@ impl ClientSession {
     }
 
     /// The settings of AMQP 1.0, MQTT and STOMP.
-    pub fn protocols(&self) -> &Arc<leveret_config::Protocols> {
-        self.parts.protocols()
+    pub fn protocols(&self) -> &leveret_config::Protocols {
+        &self.config.protocols
     }
 
     /// The cluster's name.

@@ -37,7 +37,6 @@ pub struct Sessions {
     pub(super) pauses: super::stored_sessions::pauses::Pauses,
     pub(super) releases: super::stored_sessions::wills::Releases,
     pub(super) usages: super::fair_share::Usages,
-    protocols: Arc<Protocols>,
 }
 
 impl std::fmt::Debug for Sessions {
@@ -80,14 +79,13 @@ impl Sessions {
                 crate::base::scaling::worker_threads(&base.config),
                 base.alarms().limits().memory_bytes(),
             ),
-            protocols: Arc::new(base.config.protocols.clone()),
             next_id: AtomicU64::new(base.now_ms()),
         }
     }
 
     /// The settings of AMQP 1.0, MQTT and STOMP.
-    pub fn protocols(&self) -> &Arc<Protocols> {
-        &self.protocols
+    pub fn protocols(&self) -> Arc<Protocols> {
+        self.base.current_config.protocols()
     }
 
     /// Allocates the id of a new connection.

@@ -184,6 +184,7 @@ pub(super) fn open(
     let (connections, readiness) = (Arc::default(), Arc::default());
     let mode = Mode::new(&store);
     let peers = Arc::<Mode>::downgrade(&mode);
+    let config = Arc::new(config);
     let base = Arc::new(Base {
         long_work: LongWork::new(crate::base::scaling::worker_threads(&config)),
         addresses: Default::default(),
@@ -200,6 +201,7 @@ pub(super) fn open(
         scheduler: Arc::default(),
         timer: Notify::new(),
         call_views: crate::base::call_views::CallViews::new(clock.clone(), store.mode().clustered),
+        current_config: crate::base::current_config::CurrentConfig::new(&config),
         config,
         name,
         clock,

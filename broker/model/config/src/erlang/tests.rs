@@ -11,7 +11,15 @@ use crate::kind::Kind;
 use crate::reader::Key;
 
 /// Prefixes of the keys that only Leveret has.
-const OWN_FAMILIES: [&str; 3] = ["cluster.", "journal.", "leveret."];
+const OWN_FAMILIES: [&str; 7] = [
+    "cluster.",
+    "journal.",
+    "leveret.",
+    "listeners.unix.",
+    "management.unix.",
+    "prometheus.unix.",
+    "ssl_options.sni.",
+];
 
 /// The other keys without a row.
 const WITHOUT_ROW: &[&str] = &[

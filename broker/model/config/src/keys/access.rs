@@ -59,13 +59,15 @@ pub(super) const KEYS: &[KeySpec] = &[
         "false",
         Kind::Flag(|c, on| c.has_remote_default_user = on),
         "Gives an empty node a user for other hosts, as [the image](../start/containers.md#the-first-user) does.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "default_vhost",
         "/",
         Kind::Text(|c, text| c.access.default_vhost = text),
         "The virtual host that is made on an empty node.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "default_user",
         "guest",
@@ -74,7 +76,8 @@ pub(super) const KEYS: &[KeySpec] = &[
             c.access.default_user = text;
         }),
         "The user that is made on an empty node.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "default_pass",
         "guest",
@@ -83,7 +86,8 @@ pub(super) const KEYS: &[KeySpec] = &[
             c.access.default_pass = text;
         }),
         "That user's password. `$(<file)` reads it from a file.",
-    ),
+    )
+    .with_restart(),
     KeySpec::list(
         "default_user_tags.$tag",
         "administrator",
@@ -96,25 +100,29 @@ pub(super) const KEYS: &[KeySpec] = &[
             }),
         ),
         "That user's tags. Naming any replaces the list.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "default_permissions.configure",
         ".*",
         Kind::Text(|c, text| c.access.default_permissions.configure = text),
         "What that user may declare and delete: a regular expression.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "default_permissions.write",
         ".*",
         Kind::Text(|c, text| c.access.default_permissions.write = text),
         "What that user may publish to.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "default_permissions.read",
         ".*",
         Kind::Text(|c, text| c.access.default_permissions.read = text),
         "What that user may consume from.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "password_hashing_module",
         "",
@@ -130,13 +138,15 @@ pub(super) const KEYS: &[KeySpec] = &[
         "",
         Kind::Existing(|c, path| c.definitions.path = Some(path)),
         "A definitions file, or a directory of them. A start imports the objects that are new or changed in it. An empty node gets no default user and virtual host then.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "definitions.local.path",
         "",
         Kind::Existing(|c, path| c.definitions.path = Some(path)),
         "As `load_definitions`.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "management.load_definitions",
         "",
@@ -144,7 +154,8 @@ pub(super) const KEYS: &[KeySpec] = &[
             c.definitions.path.get_or_insert(path);
         }),
         "As `load_definitions`, when that is not given.",
-    ),
+    )
+    .with_restart(),
     KeySpec::absent(
         "definitions.import_backend",
         &[
@@ -160,5 +171,6 @@ pub(super) const KEYS: &[KeySpec] = &[
         "false",
         Kind::Flag(|c, on| c.definitions.skip_if_unchanged = on),
         "Also skips the import at startup if `import_definitions --skip-if-unchanged` has imported the same file.",
-    ),
+    )
+    .with_restart(),
 ];

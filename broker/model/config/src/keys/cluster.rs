@@ -288,6 +288,9 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Text(|_, _| ()),
         NOT_FOR_DISCOVERY,
     ),
+];
+
+pub(super) const HTTP_KEYS: &[KeySpec] = &[
     KeySpec::used(
         "management.ssl.port",
         "",

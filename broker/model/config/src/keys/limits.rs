@@ -95,6 +95,14 @@ pub(super) const KEYS: &[KeySpec] = &[
         "The share of the watermark that message bodies may take before they are only kept on disk.",
     ),
     KeySpec::used(
+        "leveret.memory_budget",
+        "",
+        Kind::Bytes(0, u64::MAX, |c, n| {
+            c.resources.memory_budget_bytes = Some(n)
+        }),
+        "Memory of the process above which messages are moved to disk; `vm_memory_high_watermark` times its paging ratio when not given.",
+    ),
+    KeySpec::used(
         "total_memory_available_override_value",
         "",
         Kind::Bytes(1, u64::MAX, |c, n| c.resources.total_memory_bytes = Some(n)),
@@ -107,7 +115,8 @@ pub(super) const KEYS: &[KeySpec] = &[
             c.resources.monitor_interval_ms = ms
         }),
         "How often the node checks its memory and free disk space.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "disk_free_limit.absolute",
         "",
@@ -160,7 +169,8 @@ pub(super) const KEYS: &[KeySpec] = &[
         "false",
         Kind::Flag(|c, on| c.queues.relaxes_quorum_redeclares = on),
         "A classic declare of an existing quorum queue compares only the TTLs, the length limits, the dead-letter target and `x-single-active-consumer`.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "default_queue_type",
         "classic",
@@ -177,47 +187,55 @@ pub(super) const KEYS: &[KeySpec] = &[
             ("rabbit_stream_queue", |_| ()),
         ]),
         "The type of a new durable queue without `x-queue-type`, unless its virtual host has a default. Exclusive and auto-delete queues stay classic. `stream` counts as `classic`.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "message_interceptors.incoming.set_header_timestamp.overwrite",
         "",
         Kind::Flag(|c, overwrite| c.interceptors.timestamp = Some(overwrite)),
         "With either value, published messages get the `timestamp` property and the header `timestamp_in_ms`. `true` replaces those of the publisher.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "message_interceptors.incoming.set_header_routing_node.overwrite",
         "",
         Kind::Flag(|c, overwrite| c.interceptors.routing_node = Some(overwrite)),
         "With either value, published messages get the node's name in the header `x-routed-by`. `true` replaces that of the publisher.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "message_interceptors.outgoing.timestamp.enabled",
         "false",
         Kind::Flag(|c, on| c.interceptors.stamps_deliveries = on),
         "Deliveries get their time in milliseconds in the header `x-opt-rabbitmq-sent-time`.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "mqtt.message_interceptors.incoming.set_client_id_annotation.enabled",
         "false",
         Kind::Flag(|c, on| c.interceptors.annotates_mqtt_client_ids = on),
         "Messages from MQTT get the header `x-opt-mqtt-client-id`, which MQTT subscribers do not see.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "shovel.topology.predeclared",
         "false",
         Kind::Flag(|c, on| c.shovels.is_predeclared = on),
         "The default of a shovel's `src-predeclared` and `dest-predeclared`.",
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "queue_master_locator",
         "",
         LEADER_LOCATOR,
         LEADER_LOCATOR_MEANING,
-    ),
+    )
+    .with_restart(),
     KeySpec::used(
         "queue_leader_locator",
         "",
         LEADER_LOCATOR,
         LEADER_LOCATOR_MEANING,
-    ),
+    )
+    .with_restart(),
 ];

@@ -17,6 +17,7 @@ mod own;
 mod protocols;
 pub(crate) mod reasons;
 mod restrictions;
+mod unix;
 
 use std::sync::LazyLock;
 
@@ -44,6 +45,8 @@ pub(crate) struct KeySpec {
     pub(crate) reset: Option<fn(&mut Draft)>,
     /// What it means that a node ignores this key, if it has no effect.
     pub(crate) consequence: Consequence,
+    /// A reload leaves the key's setting as it is. [`crate::Config::reloaded`] must agree.
+    pub(crate) needs_restart: bool,
 }
 
 /// Whether a key does anything.
@@ -70,6 +73,7 @@ impl KeySpec {
             kind,
             reset: None,
             consequence: Consequence::NoEffect,
+            needs_restart: false,
         }
     }
 
@@ -87,6 +91,7 @@ impl KeySpec {
             kind,
             reset: Some(reset),
             consequence: Consequence::NoEffect,
+            needs_restart: false,
         }
     }
 
@@ -99,11 +104,17 @@ impl KeySpec {
             kind,
             reset: None,
             consequence: Consequence::NoEffect,
+            needs_restart: false,
         }
     }
 
     const fn with_consequence(mut self, consequence: Consequence) -> Self {
         self.consequence = consequence;
+        self
+    }
+
+    const fn with_restart(mut self) -> Self {
+        self.needs_restart = true;
         self
     }
 
@@ -158,19 +169,19 @@ enum Match {
 pub(crate) fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
     static ACCESS: LazyLock<Vec<KeySpec>> =
         LazyLock::new(|| [access::KEYS, restrictions::KEYS, &backends::TABLES.concat()].concat());
+    static OWN: LazyLock<Vec<KeySpec>> = LazyLock::new(|| with_restart(&[own::KEYS]));
     static SERVICES: LazyLock<Vec<KeySpec>> = LazyLock::new(|| {
-        [
+        let cluster = with_restart(&[
             cluster::KEYS,
             formation::ETCD,
             formation::ETCD_LIMITS,
             formation::CONSUL,
             formation::CONSUL_LIMITS,
-            http::KEYS,
-        ]
-        .concat()
+        ]);
+        [&cluster, cluster::HTTP_KEYS, http::KEYS, unix::HTTP_KEYS].concat()
     });
     static LISTENERS: LazyLock<Vec<KeySpec>> =
-        LazyLock::new(|| [net::KEYS, &protocols::TABLES.concat()].concat());
+        LazyLock::new(|| [net::KEYS, unix::AMQP_KEYS, &protocols::TABLES.concat()].concat());
     static LOG: LazyLock<Vec<KeySpec>> = LazyLock::new(|| [log::KEYS, log::SYSLOG_LIMITS].concat());
     [
         ("Listeners and sockets", LISTENERS.as_slice()),
@@ -178,10 +189,16 @@ pub(crate) fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
         ("Users and access", ACCESS.as_slice()),
         ("Limits and alarms", limits::KEYS),
         ("Log", LOG.as_slice()),
-        ("Leveret's own", own::KEYS),
+        ("Leveret's own", OWN.as_slice()),
         ("Cluster, HTTP API and metrics", SERVICES.as_slice()),
         ("Accepted from RabbitMQ, without effect", accepted::KEYS),
     ]
+}
+
+/// Joins tables whose keys all need a restart.
+fn with_restart(tables: &[&[KeySpec]]) -> Vec<KeySpec> {
+    let keys = tables.concat().into_iter();
+    keys.map(KeySpec::with_restart).collect()
 }
 
 /// All keys, in the order in which they take effect.

@@ -141,6 +141,15 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Flag(|c, on| c.net.proxy_protocol = on),
         "Every connection must begin with a PROXY header, version 1 or 2.",
     ),
+    KeySpec::list(
+        "leveret.proxy_protocol.trusted.$name",
+        "",
+        (
+            |c| c.net.proxy_trusted.clear(),
+            Kind::Network(|c, network| c.net.proxy_trusted.push(network)),
+        ),
+        "Networks whose PROXY headers are believed. Where `proxy_protocol` is on, others are disconnected, and an empty list trusts all.",
+    ),
     KeySpec::used(
         "tcp_listen_options.backlog",
         "128",
@@ -198,6 +207,21 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         Kind::Existing(|c, path| c.tls.key_file = Some(path)),
         "PEM file of this server's private key; `certfile` when not given.",
     ),
+    KeySpec::used(
+        "ssl_options.sni.$name.certfile",
+        "",
+        Kind::Existing(|c, path| c.sni_certificate().cert_file = Some(path)),
+        "A further certificate, for the clients that [ask for one of its names](../operate/tls.md#several-certificates).",
+    ),
+    KeySpec::used(
+        "ssl_options.sni.$name.keyfile",
+        "",
+        Kind::Existing(|c, path| c.sni_certificate().key_file = Some(path)),
+        "Its private key; its `certfile` when not given.",
+    ),
+    password("ssl_options.sni.$name.password", |c, text| {
+        c.sni_certificate().password = Some(text)
+    }),
     KeySpec::used(
         "ssl_options.verify",
         "verify_none",
@@ -295,7 +319,7 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         "ssl_options.crl_sources.$index.path",
         "",
         Kind::Existing(|c, path| c.crl_sources.push(path)),
-        "A directory or file with revocation lists, for every `crl_check` key of the node.",
+        "A directory or file with revocation lists, for every `crl_check` key of the node. The keys that need a restart keep the previous lists until then.",
     ),
     KeySpec::absent(
         "ssl_options.crl_sources.$index.timeout",

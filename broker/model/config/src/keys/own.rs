@@ -124,14 +124,6 @@ pub(super) const KEYS: &[KeySpec] = &[
         "How long a stop waits for HTTP requests in flight, and then for clients to take their close.",
     ),
     KeySpec::used(
-        "leveret.memory_budget",
-        "",
-        Kind::Bytes(0, u64::MAX, |c, n| {
-            c.resources.memory_budget_bytes = Some(n)
-        }),
-        "Memory of the process above which messages are moved to disk; `vm_memory_high_watermark` times its paging ratio when not given.",
-    ),
-    KeySpec::used(
         "leveret.dead_letters.queue_messages",
         "8192",
         Kind::Int(1, 1 << 20, "messages", |c, n| {
@@ -166,15 +158,6 @@ pub(super) const KEYS: &[KeySpec] = &[
             c.tls.reload_interval_ms = ms
         }),
         "How often certificates, keys, revocation lists and the cookie are checked for changes, and reloaded.",
-    ),
-    KeySpec::list(
-        "leveret.proxy_protocol.trusted.$name",
-        "",
-        (
-            |c| c.net.proxy_trusted.clear(),
-            Kind::Network(|c, network| c.net.proxy_trusted.push(network)),
-        ),
-        "Networks whose PROXY headers are believed. Where `proxy_protocol` is on, others are disconnected, and an empty list trusts all.",
     ),
     KeySpec::used(
         "journal.segment_size_bytes",

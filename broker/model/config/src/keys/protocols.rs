@@ -198,6 +198,15 @@ const PLUGINS: &[KeySpec] = keys! {
         "An enabled MQTT, STOMP, stream or WebSocket plugin listens on all interfaces instead of loopback, unless its keys name one. The default of `rabbitmq-server` is `true`.";
 };
 
+/// Stored sessions are bound to this exchange.
+const MQTT_EXCHANGE: KeySpec = KeySpec::used(
+    "mqtt.exchange",
+    "amq.topic",
+    Text(|c, text| c.protocols.mqtt.exchange = text),
+    "The topic exchange of all MQTT messages.",
+)
+.with_restart();
+
 const MQTT: &[KeySpec] = keys! {
     "mqtt.allow_anonymous" = "true", Flag(|c, on| of(c, Mqtt).allows_anonymous = on),
         "Whether a client may connect without credentials.";
@@ -219,8 +228,6 @@ const MQTT: &[KeySpec] = keys! {
         "Which name of that kind, from 0.";
     "mqtt.vhost" = "/", Text(|c, text| c.protocols.mqtt.vhost = text),
         "The virtual host of a client that names none.";
-    "mqtt.exchange" = "amq.topic", Text(|c, text| c.protocols.mqtt.exchange = text),
-        "The topic exchange of all MQTT messages.";
     "mqtt.sparkplug" = "false", Flag(|c, on| c.protocols.mqtt.sparkplug = on),
         "A topic that starts with `spBv1.0/` has a routing key that starts with `spBv1___0.`.";
     "mqtt.prefetch" = "10", Int(0, U16, "messages", |c, n| c.protocols.mqtt.prefetch = n as u16),
@@ -339,6 +346,7 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
     service!("mqtt", Mqtt),
     socket!("mqtt", Mqtt),
     login!("mqtt", Mqtt),
+    &[MQTT_EXCHANGE],
     MQTT,
     service!("web_mqtt", WebMqtt),
     endpoint!("web_mqtt.tcp", WebMqtt, 0),

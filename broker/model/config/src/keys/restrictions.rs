@@ -265,7 +265,8 @@ pub(super) const KEYS: &[KeySpec] = &[
         "",
         Kind::Ip(|c, ip| c.cluster.interface = Some(ip)),
         "The interface of the inter-node listener, unless `cluster.listen` is set.",
-    ),
+    )
+    .with_restart(),
     KeySpec::absent("queue_types.classic.enabled", &["true"], TYPES),
     KeySpec::absent("queue_types.quorum.enabled", &["true"], TYPES),
     KeySpec::absent("queue_types.stream.enabled", &["true"], TYPES),

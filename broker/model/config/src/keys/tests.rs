@@ -98,6 +98,42 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
     }
 }
 
+#[test]
+fn reload_takes_exactly_the_keys_that_need_no_restart() {
+    let completed = |mut draft: Draft| {
+        draft.complete();
+        draft.config
+    };
+    let running = completed(Draft::default());
+    for spec in all().filter(|spec| spec.effect == Effect::Used) {
+        let key = written(spec.name);
+        for value in samples(&spec.kind) {
+            let mut draft = Draft::default();
+            if let Some(reset) = spec.reset {
+                reset(&mut draft);
+            }
+            spec.apply(&mut draft, &key, &value).unwrap();
+            draft.given.push((key.to_string(), value.clone()));
+            draft.origins.push("test".to_owned());
+            let mut read = completed(draft);
+            let (next, changes) = running.reloaded(read.clone());
+            let named = [changes.applied, changes.need_restart];
+            if spec.needs_restart {
+                assert_eq!(next, running, "a reload applies `{key} = {value}`");
+                assert_eq!(named, [vec![], vec![key.to_string()]]);
+            } else {
+                // The table says that these endpoints keep their revocation lists.
+                read.cluster.tls.files = running.cluster.tls.files.clone();
+                read.discovery.etcd.tls.files = running.discovery.etcd.tls.files.clone();
+                read.discovery.consul.tls.files = running.discovery.consul.tls.files.clone();
+                assert_eq!(next, read, "a reload skips `{key} = {value}`");
+                assert_eq!(named, [vec![key.to_string()], vec![]]);
+                assert_eq!(next.reloaded(running.clone()).0, running, "{key} stays");
+            }
+        }
+    }
+}
+
 /// Whether the node may record in `Config::explicit` that this key was given. Each of these keys
 /// acts differently from its absence only together with another setting, such as a TLS port, a list
 /// of enabled plugins or `log.journald`. Any other key that is recorded has no default to document.

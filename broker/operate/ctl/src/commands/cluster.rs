@@ -60,6 +60,9 @@ pub(super) const NODE: &[Command] = &[
         .properties(&[SocketOnly, WhileStarting])
         .banner("Forcefully resetting node {node} ...")
         .caution("A message of which this node has the only copy is lost."),
+    command("reload_config")
+        .about("Applies the node's changed configuration, and names the keys that need a restart")
+        .banner("Reloading the configuration of node {node} ..."),
     command("set_disk_free_limit")
         .about("Sets the free disk space below which publishers are blocked")
         .usage("<disk_limit> | mem_relative <fraction>")

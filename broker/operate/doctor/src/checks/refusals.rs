@@ -78,7 +78,7 @@ fn barred(facts: &Facts, node: &Node, barrier: &Barrier) -> Option<Finding> {
     let at_limit = |evidence: &str| {
         finding(evidence).because(busiest(facts, node)).fix(
             "If a client keeps opening connections or channels, fix and restart it. Otherwise \
-             raise the limit in the configuration, and restart the node.",
+             raise the limit in the configuration, and run `leveret ctl reload_config`.",
             ctl("list_connections user peer_host channels", None, &[]),
         )
     };

@@ -83,7 +83,7 @@ impl std::fmt::Debug for Connection {
 impl Connection {
     /// Creates the state machine for a socket that a listener of `protocol` has accepted.
     pub fn new(sessions: &Arc<Sessions>, peer: Peer, protocol: Protocol) -> Connection {
-        let settings = Arc::clone(sessions.protocols());
+        let settings = sessions.protocols();
         let mut sender = Sender::default();
         sender.exchange.clone_from(&settings.mqtt.exchange);
         Connection {

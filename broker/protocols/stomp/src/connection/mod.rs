@@ -59,7 +59,7 @@ impl Connection {
         protocol: Protocol,
         http_login: Option<(String, Vec<u8>)>,
     ) -> Connection {
-        let writer = Writer::new(Arc::clone(sessions.protocols()), protocol.is_web());
+        let writer = Writer::new(sessions.protocols(), protocol.is_web());
         Connection {
             client: ClientSession::new(sessions, login::protocol_name(&writer), peer),
             channels: [None, None],

@@ -26,7 +26,7 @@ pub struct Limits {
     pub memory: Limit,
     /// Free disk space below which publishers are blocked.
     pub disk: Limit,
-    machine_bytes: u64,
+    pub(crate) machine_bytes: u64,
 }
 
 impl Limits {

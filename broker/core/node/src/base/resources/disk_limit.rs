@@ -1,4 +1,4 @@
-//! The threshold of the disk alarm at a node's start.
+//! The threshold of the disk alarm that a node's configuration asks for.
 
 use leveret_config::{Config, Limit, ResourcesConfig};
 

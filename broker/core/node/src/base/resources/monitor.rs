@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use leveret_config::Limit;
-use leveret_host::machine::anonymous_bytes;
+use leveret_config::{Config, Limit};
+use leveret_host::machine::{anonymous_bytes, machine_memory_bytes};
 use leveret_queue::memory::Area;
 use leveret_stats::JournalSpace;
 use leveret_storage::maintain_reserve;
 
-use super::allocator;
+use super::{allocator, disk_limit};
 use crate::{Base, Limits};
 
 /// Compares the node's use of memory and disk with its limits.
@@ -26,16 +26,41 @@ impl ResourceMonitor {
         *self.base.alarms.limits()
     }
 
+    /// Applies the thresholds that a reload has changed. One that an operator has set stays unless
+    /// its key has changed.
+    pub(crate) fn follow_config(&self, previous: &Config) {
+        let config = self.base.current_config();
+        let (old, new) = (&previous.resources, &config.resources);
+        if old == new && previous.explicit.disk_free_limit == config.explicit.disk_free_limit {
+            return;
+        }
+        let space = self.base.store.journal().space().ok();
+        let disk_bytes = space.map(|space| space.total_bytes);
+        let disk = |config: &Config| disk_limit::initial(config, disk_bytes);
+        let machine_bytes = new.total_memory_bytes.unwrap_or_else(machine_memory_bytes);
+        let mut limits = self.base.alarms.limits();
+        limits.machine_bytes = machine_bytes;
+        if old.memory_high_watermark != new.memory_high_watermark {
+            limits.memory = new.memory_high_watermark;
+        }
+        if disk(previous) != disk(&config) {
+            limits.disk = disk(&config);
+        }
+        let memory = limits.memory;
+        drop(limits);
+        self.set_memory_high_watermark(memory);
+        self.check_disk();
+    }
+
     /// Changes the memory alarm threshold until the node stops. As in RabbitMQ, 0 blocks all
     /// publishers.
     pub fn set_memory_high_watermark(&self, limit: Limit) {
         self.base.alarms.limits().memory = limit;
-        let resources = &self.base.config.resources;
-        if resources.memory_budget_bytes.is_none() {
-            let bytes =
-                Limit::Relative(resources.memory_paging_ratio).bytes(self.limits().memory_bytes());
-            self.base.bodies.set_budget(bytes);
-        }
+        let resources = &self.base.current_config().resources;
+        let of_watermark = Limit::Relative(resources.memory_paging_ratio);
+        let of_watermark = of_watermark.bytes(self.limits().memory_bytes());
+        let budget_bytes = resources.memory_budget_bytes.unwrap_or(of_watermark);
+        self.base.bodies.set_budget(budget_bytes);
         self.update_memory_budget(anonymous_bytes());
         self.check_memory();
     }

@@ -77,22 +77,24 @@ impl Rules {
     /// # Errors
     /// Returns the rule that the password breaks.
     pub fn check_password(&self, password: &str) -> Result<(), PasswordError> {
-        self.passwords.check(password)
+        self.current().passwords.check(password)
     }
 
     /// The hash function of new passwords.
     pub fn password_hashing(&self) -> HashingAlgorithm {
-        self.passwords.hashing
+        self.current().passwords.hashing
     }
 
     /// Checks the password of the default user, which is about to be created.
     pub(crate) fn check_default_password(&self, base: &Base) -> Result<(), String> {
-        self.passwords.check_default_user(&base.config.access)
+        self.current()
+            .passwords
+            .check_default_user(&base.config.access)
     }
 
     /// Checks the clear-text passwords in a definitions file. A hash cannot be checked.
     pub(crate) fn check_imported_passwords(&self, text: &str) -> Result<(), String> {
-        let rules = &self.passwords;
+        let rules = &self.current().passwords;
         if rules.length_min.is_none() && rules.pattern.is_none() {
             return Ok(());
         }

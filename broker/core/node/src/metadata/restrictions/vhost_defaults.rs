@@ -122,9 +122,10 @@ fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
 impl Rules {
     /// Adds the default limits and operator policies to the creation of a virtual host.
     pub(crate) fn with_default_limits(&self, put: &PutVhost) -> PutVhost {
+        let defaults = &self.current().vhost_defaults;
         PutVhost {
-            limits: self.vhost_defaults.limits_of(&put.name).unwrap_or_default(),
-            policies: self.vhost_defaults.policies_of(&put.name).collect(),
+            limits: defaults.limits_of(&put.name).unwrap_or_default(),
+            policies: defaults.policies_of(&put.name).collect(),
             ..put.clone()
         }
     }
@@ -132,7 +133,7 @@ impl Rules {
     /// The commands that give a new virtual host its defaults. Limits and policies come first, so
     /// that no default user can enter before they apply.
     pub(crate) fn vhost_defaults(&self, base: &Base, vhost: &Name) -> Vec<Command> {
-        let defaults = &self.vhost_defaults;
+        let defaults = &self.current().vhost_defaults;
         let mut commands = Vec::from_iter(defaults.limits_of(vhost).map(|limits| {
             let vhost = vhost.clone();
             Command::SetVhostLimits(SetVhostLimits { vhost, limits })

@@ -75,7 +75,7 @@ impl Deadlines {
             mode.timeout_action(&topology, queue?)?;
         }
         let timeout_ms = queue.and_then(|queue| own_ms.or(queue.settings.consumer_timeout_ms));
-        timeout_ms.or(client.base.config.queues.consumer_timeout_ms)
+        timeout_ms.or_else(|| client.base.current_config().queues.consumer_timeout_ms)
     }
 }
 

@@ -245,7 +245,7 @@ impl Tx {
     /// # Errors
     /// Together they exceed the node's limit, or this one has too many publishes.
     pub fn account(&mut self, client: &ClientSession) -> Result<(), Fault> {
-        if let Some(max) = client.base.config.limits.transaction_messages_max
+        if let Some(max) = client.config.limits.transaction_messages_max
             && self.published > max
         {
             return Err(Fault::precondition(format!(

@@ -66,6 +66,11 @@ impl LoginState {
         self.external.as_ref()?.identity.clone()
     }
 
+    /// The backends that the node had when the client connected.
+    pub(in crate::session) fn backends(&self) -> Option<&Arc<Auth>> {
+        Some(&self.external.as_ref()?.auth)
+    }
+
     /// Tells the backends what a client names before its login.
     pub fn announce(&mut self, vhost: &str, client_id: Option<&str>) {
         if let Some(external) = &mut self.external {

@@ -131,10 +131,8 @@ impl LoginState {
             .opening
             .as_ref()
             .ok_or("the connection has already logged in")?;
-        let login = self
-            .parts
-            .protocols()
-            .anonymous_login(listener_of(opening.protocol));
+        let protocols = self.parts.protocols();
+        let login = protocols.anonymous_login(listener_of(opening.protocol));
         let (user, password) = login.ok_or("anonymous logins are turned off")?;
         if self.check_locality(GUEST, password.as_bytes()).is_err() {
             return Err("anonymous clients, like user 'guest', can only connect via localhost");
@@ -150,16 +148,14 @@ impl LoginState {
         let locality = self
             .peer()
             .map_or(Locality::OtherHost, |peer| peer.locality);
-        locality.admit(&self.parts.base.config.access, user, password)
+        locality.admit(&self.parts.base.current_config().access, user, password)
     }
 
     /// Whether the login may carry a token, which is much longer than a password.
     pub fn accepts_tokens(&self) -> bool {
         // The HTTP API has already accepted the secret of an in-process connection.
         let is_in_process = self.peer().is_some_and(|peer| peer.within);
-        self.parts
-            .rules
-            .auth()
+        self.backends()
             .is_some_and(|auth| is_in_process || auth.accepts_tokens())
     }
 

@@ -55,7 +55,7 @@ impl LoginState {
     /// Starts the handshake of a client that has just connected.
     pub(super) fn begin(&mut self, protocol: &'static str, peer: Peer) {
         let auth = self.parts.rules.auth();
-        self.external = auth.map(|auth| External::new(auth, &peer));
+        self.external = auth.map(|auth| External::new(&auth, &peer));
         self.opening = Some(Box::new(Opening {
             peer,
             protocol: ProtocolName(protocol),

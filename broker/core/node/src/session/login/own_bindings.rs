@@ -94,7 +94,7 @@ impl LoginState {
         };
         let queue = Destination::Queue(queue.into());
         if principal.client_id.is_some() {
-            let exchange = self.parts.protocols().mqtt.exchange.as_str();
+            let exchange = self.parts.base.config.protocols.mqtt.exchange.as_str();
             for binding in vhost.bindings_to(&queue) {
                 if binding.id.source.as_str() == exchange {
                     check(exchange, &binding.id.routing_key);

@@ -53,7 +53,8 @@ struct Reaper {
 impl Sessions {
     /// Looks after the stored sessions. Never returns.
     pub async fn reap_stored_sessions(self: Arc<Self>) {
-        let is_served = |protocol| self.base.config.listener(protocol).is_some();
+        let config = self.base.current_config();
+        let is_served = |protocol| config.listener(protocol).is_some();
         if is_served(Protocol::Mqtt) || is_served(Protocol::WebMqtt) {
             tokio::join!(self.pauses.watch(&self.base), self.run_reaper());
         } else {

@@ -169,14 +169,14 @@ pub(super) fn release_with_will(
         let now_ms = parts.base.queue_time().now_ms();
         (parts.metadata).submit_quietly(&Command::change_session(&id.0, &id.1, now_ms, release));
     };
-    match (
-        check,
-        client.login.identity().zip(client.parts.rules.auth()),
-    ) {
+    match (check, client.login.identity().zip(client.login.backends())) {
         (Some(check), Some((identity, auth))) => {
             let (parts, owner) = (Arc::clone(&client.parts), client.id);
             let mut releases = client.parts.releases.0.lock();
+            // After a reload, this connection may be the last one that keeps the backends running.
+            let running = Arc::clone(auth);
             let release = auth.spawn(async move {
+                let _running = running;
                 propose(identity.still_allows(check).await);
                 parts.releases.0.lock().remove(&owner);
             });
@@ -273,7 +273,7 @@ async fn is_allowed(parts: &Sessions, author: &Author, id: &WillId, will: &Will)
         client_id: Some(id.1.to_string()),
         is_remote: false,
     };
-    let shared = Arc::clone(auth);
+    let shared = Arc::clone(&auth);
     let asked = auth.spawn(async move {
         match shared.resume(&backend, login, tags).await {
             Some(identity) => identity.still_allows(check).await,

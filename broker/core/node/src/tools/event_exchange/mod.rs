@@ -155,6 +155,12 @@ impl EventExchange {
         }
     }
 
+    /// Declares the log exchange in the background, after a reload has turned `log.exchange` on.
+    pub(crate) fn declare_log_exchange(self: &Arc<Self>) {
+        self.is_log_due.store(true, Ordering::Relaxed);
+        leveret_host::spawn(Arc::clone(self).enable_when_possible());
+    }
+
     /// Retries the start's attempt to enable the exchange.
     pub async fn enable_when_possible(self: Arc<Self>) {
         while self.is_due.load(Ordering::Relaxed) || self.is_log_due.load(Ordering::Relaxed) {

@@ -117,7 +117,7 @@ impl ExternalUser {
             is_remote: false,
         };
         let found = tools.rules.auth().and_then(|auth| {
-            let (shared, (sender, answers)) = (Arc::clone(auth), crossbeam_channel::bounded(1));
+            let (shared, (sender, answers)) = (Arc::clone(&auth), crossbeam_channel::bounded(1));
             let _task = auth
                 .spawn(async move { sender.send(shared.resume(&name, login, tags).await).is_ok() });
             leveret_host::sync::receive(&answers, BACKEND_TIMEOUT)?

@@ -126,7 +126,7 @@ impl Messages {
         };
         let (body_max, frame_max) = (
             self.queues.message_bytes_max(),
-            self.base.config.limits.frame_max,
+            self.base.current_config().limits.frame_max,
         );
         if content.body.len() as u64 > body_max {
             return Err(Refusal::precondition(format!(

@@ -4,6 +4,7 @@
 pub(crate) mod admin_handler;
 mod member;
 pub mod query_table;
+pub(crate) mod reconfigure;
 mod wiring;
 
 use std::any::Any;
@@ -82,10 +83,9 @@ impl Node {
         &self.calls
     }
 
-    /// The node's configuration.
-    #[inline]
-    pub fn config(&self) -> &Config {
-        &self.base.config
+    /// The node's configuration after the latest reload.
+    pub fn config(&self) -> Arc<Config> {
+        self.base.current_config()
     }
 
     /// The parts that all others share.
