@@ -183,7 +183,7 @@ impl LocalNode for NodeSubjects {
         self.node.name()
     }
 
-    fn config(&self) -> &Config {
+    fn config(&self) -> Arc<Config> {
         self.node.config()
     }
 
@@ -204,7 +204,7 @@ impl LocalNode for NodeSubjects {
         Some(leveret_node::wall_ms().saturating_sub(time_ms))
     }
 
-    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
+    fn auth(&self) -> Option<Arc<leveret_auth::Auth>> {
         self.node.rules().auth()
     }
 
