@@ -74,6 +74,11 @@ pub(crate) trait Keeper: Send + Sync {
     /// Whether followers may still need entries that are applied here.
     fn has_followers(&self) -> bool;
 
+    /// Has the journal written once the appended entries are sent, so that a leader writes while its
+    /// followers do. Call it before [`Keeper::appended`], because the task that is woken last runs
+    /// first.
+    fn write_after_sends(&self);
+
     /// The local log is flushed up to `last`. `on_flushed` notifies Raft, and may be dropped in
     /// favour of a later entry's callback.
     fn flushed(&self, last: LogId, on_flushed: Box<dyn FnOnce() + Send>);
@@ -280,7 +285,7 @@ impl RaftLog {
     /// Marks the entries up to `applied` as final, and evicts their cached bodies. A leader keeps
     /// the last few.
     pub fn applied(&self, applied: u64) {
-        let leads = self.has_followers();
+        let leads = self.keeper_of_leader().is_some();
         let mut inner = self.inner.lock();
         inner.applied = inner.applied.max(applied);
         let left = inner.index.next_index().saturating_sub(applied + 1);
@@ -289,8 +294,9 @@ impl RaftLog {
             .keep_at_least(left, if leads { SPARE_BYTES_MAX } else { 0 });
     }
 
-    fn has_followers(&self) -> bool {
-        (self.keeper.get()).is_some_and(|keeper| keeper.has_followers())
+    /// The keeper, while this member sends entries to followers.
+    fn keeper_of_leader(&self) -> Option<&Arc<dyn Keeper>> {
+        self.keeper.get().filter(|keeper| keeper.has_followers())
     }
 
     /// Evicts all applied bodies if no entry was applied since the last call.
@@ -382,13 +388,10 @@ impl RaftLog {
         }
         drop(inner);
         match (flush, driver) {
-            (Some(Wait::Written), _) if self.has_followers() => {
-                // The tasks that send the entries are woken later, and so run first. This node then
-                // writes while its followers do.
-                let journal = Arc::clone(&self.journal);
-                leveret_host::spawn(async move { journal.write_soon() });
-            }
-            (Some(Wait::Written), _) => self.journal.write_soon(),
+            (Some(Wait::Written), _) => match self.keeper_of_leader() {
+                Some(keeper) => keeper.write_after_sends(),
+                None => self.journal.write_soon(),
+            },
             (None, Some(driver)) => driver.defer(&self.journal, self.wait),
             _ => {}
         }

@@ -168,6 +168,8 @@ impl GroupNetwork {
         group.log().drive_with(Arc::clone(&self.shared.driver));
         let mut metrics = group.raft().server_metrics();
         let mut roles = group.watch_role();
+        let journal = Arc::clone(group.log().journal());
+        let writes = leveret_host::spawn(Arc::clone(&quorum).write_when_due(journal));
         leveret_host::spawn(async move {
             loop {
                 let is_follower = matches!(*roles.borrow_and_update(), Role::Following { .. });
@@ -189,6 +191,7 @@ impl GroupNetwork {
                     changed
                 };
                 if changed.is_err() {
+                    writes.abort();
                     return;
                 }
             }

@@ -22,10 +22,12 @@
 //! know to be flushed locally.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leveret_bytes::{GroupId, MemberId};
+use leveret_storage::Journal;
 use litemap::LiteMap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -56,6 +58,7 @@ pub(super) struct Quorum {
     /// The index of the last entry that was appended here.
     last_index: AtomicU64,
     grown: Notify,
+    write_due: Notify,
     flush_changed: Notify,
     /// The latest term that this member is known to have reached.
     term: AtomicU64,
@@ -240,6 +243,14 @@ impl Quorum {
         self.grown.notified()
     }
 
+    /// Carries out [`Keeper::write_after_sends`]. Never returns.
+    pub(super) async fn write_when_due(self: Arc<Self>, journal: Arc<Journal>) {
+        loop {
+            self.write_due.notified().await;
+            journal.write_soon();
+        }
+    }
+
     /// A number that changes when a stream's read has long waited for an entry.
     pub(super) fn stalled_reads(&self) -> u64 {
         self.stalled_reads.load(Ordering::Relaxed)
@@ -296,6 +307,10 @@ impl Keeper for Quorum {
         !self.state.lock().streams.is_empty()
     }
 
+    fn write_after_sends(&self) {
+        self.write_due.notify_one();
+    }
+
     fn flushed(&self, last: LogId, on_flushed: FlushCallback) {
         let mut state = self.state.lock();
         if state.kept.as_ref().is_some_and(|(kept, _)| *kept > last) {
@@ -311,8 +326,6 @@ impl Keeper for Quorum {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use leveret_bytes::NodeId;
 
     use super::*;
