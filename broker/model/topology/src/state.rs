@@ -80,6 +80,8 @@ pub struct VHost {
     pub(crate) incoming: FxHashMap<Destination, Incoming>,
     /// The most recently computed settings, kept for sharing. Consecutive queues are usually alike.
     pub(crate) recent_settings: Arc<EffectiveQueueSettings>,
+    /// No binding has a higher index of creation, and each later one will.
+    pub(crate) newest_binding: u64,
     pub(crate) routes: RouteIndex,
     pub(crate) dedup: crate::dedup::DedupIndex,
     pub(crate) stored: crate::stored::StoredState,
@@ -91,6 +93,8 @@ pub(crate) struct ExchangeEntry {
     pub info: Arc<ExchangeInfo>,
     pub matcher: Matcher,
     pub bindings: FxHashSet<ById>,
+    /// No binding has a higher index of creation.
+    pub newest_binding: u64,
     /// The destinations of each user's bindings.
     pub targets_by_author: FxHashMap<Name, Targets>,
     /// The name of the delay queue of a delayed exchange.
@@ -146,6 +150,7 @@ impl VHost {
             ownerless: FxHashSet::default(),
             incoming: FxHashMap::default(),
             recent_settings: Arc::default(),
+            newest_binding: 0,
             routes: RouteIndex::default(),
             dedup: Default::default(),
             stored: Default::default(),
@@ -173,6 +178,7 @@ impl VHost {
             info: info.clone(),
             matcher,
             bindings: FxHashSet::default(),
+            newest_binding: 0,
             targets_by_author: FxHashMap::default(),
             delay_queue: info.delay_queue(),
             history_queue: info.history_queue(),
@@ -327,6 +333,8 @@ impl VHost {
         };
         entry.matcher.add(&binding, target);
         entry.bindings.insert(ById(binding.clone()));
+        entry.newest_binding = entry.newest_binding.max(binding.created);
+        self.newest_binding = self.newest_binding.max(binding.created);
         if let Some(author) = &binding.author {
             let targets = entry.targets_by_author.entry(author.user.clone());
             targets.or_default().add(target);

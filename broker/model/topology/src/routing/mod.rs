@@ -156,6 +156,14 @@ impl Matcher {
         )
     }
 
+    /// Whether the table chooses among its bindings, instead of matching each by itself.
+    pub fn chooses_one(&self) -> bool {
+        matches!(
+            self,
+            Matcher::ConsistentHash(_) | Matcher::ModulusHash(_) | Matcher::Random(_)
+        )
+    }
+
     /// Adds a binding, which must not be in the table yet.
     pub fn add(&mut self, binding: &Binding, target: Target) {
         let key = binding.id.routing_key.as_bytes();

@@ -2,21 +2,21 @@
 //! each exchange once.
 //!
 //! A [`Routing`] can pause, and the topology can change before it continues. Between slices it
-//! therefore keeps names and ids, and no slots. It finds every binding that exists from its start
-//! to its end.
+//! therefore keeps names and ids, and no slots. It finds every binding that exists at its end: those
+//! that were added during a pause get a last pass, which does not pause.
 
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use super::{Cursor, Message, Publication, Target};
+use super::{Cursor, Matcher, Message, Publication, Target};
 use crate::access::Actor;
 use crate::budget::{Budget, Interruption};
 use crate::dedup::{DedupRule, RouteGraph, Vertex};
 use crate::model::{Name, QueueInfo, Resource};
 use crate::refusal::Refusal;
 use crate::registry::Registry;
-use crate::state::{ExchangeEntry, Topology, VHost};
+use crate::state::{ById, ExchangeEntry, Topology, VHost};
 
 pub(crate) type Queues = Registry<Arc<QueueInfo>>;
 pub(crate) type Exchanges = Registry<ExchangeEntry>;
@@ -93,6 +93,9 @@ pub struct Routing<'a> {
     distinct_queues: usize,
     /// The topology's version in the first slice.
     version: Option<u64>,
+    /// The visited exchanges have been searched for all bindings up to this index of creation.
+    /// `u64::MAX` once the walk has ended.
+    newest_binding: u64,
     /// Present if the virtual host has a deduplicating exchange.
     graph: Option<RouteGraph>,
 }
@@ -121,6 +124,7 @@ impl<'a> Routing<'a> {
             has_matched: false,
             distinct_queues: 0,
             version: None,
+            newest_binding: 0,
             graph: None,
         }
     }
@@ -136,9 +140,10 @@ impl<'a> Routing<'a> {
         };
         if self.version.is_none() {
             self.version = Some(topology.version());
+            self.newest_binding = vhost.newest_binding;
             self.graph = vhost.has_dedup_exchanges().then(RouteGraph::default);
         }
-        let result = self.walk(topology, vhost, budget);
+        let result = self.walk_to_end(topology, vhost, budget);
         if result != Err(Interruption::Paused) || self.queues.len() > 2 * self.distinct_queues {
             self.remove_duplicates();
         }
@@ -151,18 +156,6 @@ impl<'a> Routing<'a> {
             self.is_stable = false;
             let current = |queue: &Arc<QueueInfo>| topology.queue_by_id(queue.id).cloned();
             self.queues = self.queues.iter().filter_map(current).collect();
-            if self.queues.is_empty() {
-                // A binding may have replaced another, and the walk would then have missed both.
-                let publication = self.message.publication;
-                *self = Routing {
-                    is_stable: false,
-                    sender: self.sender,
-                    author: self.author,
-                    message: std::mem::replace(&mut self.message, Message::new(publication)),
-                    ..Routing::new(self.vhost, self.itinerary.first, publication)
-                };
-                return Err(Interruption::Paused);
-            }
         }
         vhost.finish_rules(&self.queues, &mut self.rules);
         Ok(())
@@ -174,6 +167,66 @@ impl<'a> Routing<'a> {
             self.queues.dedup_by_key(|queue| queue.id);
         }
         self.distinct_queues = self.queues.len();
+    }
+
+    fn walk_to_end(
+        &mut self,
+        topology: &Topology,
+        vhost: &VHost,
+        budget: &mut Budget,
+    ) -> Result<(), Interruption> {
+        self.walk(topology, vhost, budget)?;
+        if vhost.newest_binding > self.newest_binding {
+            budget.begin_unit(1)?;
+            let mut unit = Budget::of_unit(budget.unit_steps_left());
+            let visited = self.visit_new_bindings(topology, vhost, &mut unit);
+            budget.spend(unit.used())?;
+            visited?;
+            // They may lead to further exchanges.
+            self.walk(topology, vhost, budget)?;
+        }
+        self.newest_binding = u64::MAX;
+        Ok(())
+    }
+
+    /// Follows the bindings that the visited exchanges have got during a pause. One of them may have
+    /// replaced a binding that the walk had not reached yet.
+    #[cold]
+    fn visit_new_bindings(
+        &mut self,
+        topology: &Topology,
+        vhost: &VHost,
+        budget: &mut Budget,
+    ) -> Result<(), Interruption> {
+        let known = std::mem::replace(&mut self.newest_binding, vhost.newest_binding);
+        let visited = self.current;
+        for number in 0..visited {
+            budget.spend(1)?;
+            let name = self.itinerary.get(number);
+            let exchange = name.and_then(|name| vhost.exchanges.get(name));
+            let Some(exchange) = exchange.filter(|exchange| {
+                exchange.newest_binding > known && !exchange.matcher.chooses_one()
+            }) else {
+                continue;
+            };
+            budget.spend(exchange.bindings.len())?;
+            let mut table = Matcher::new(&exchange.info);
+            for ById(binding) in &exchange.bindings {
+                if binding.created > known
+                    && let Some(target) = vhost.target(&binding.id.destination)
+                {
+                    table.add(binding, target);
+                }
+            }
+            self.current = number;
+            // The first visit has decided on the alternate exchange.
+            self.has_matched = true;
+            self.visit(topology, vhost, exchange, &table, budget)?;
+            self.cursor = Cursor::default();
+        }
+        self.current = visited;
+        self.has_matched = false;
+        Ok(())
     }
 
     fn walk(
@@ -198,7 +251,7 @@ impl<'a> Routing<'a> {
                         return Ok(());
                     }
                 }
-                self.visit(topology, vhost, exchange, budget)?;
+                self.visit(topology, vhost, exchange, &exchange.matcher, budget)?;
             }
             self.current += 1;
             self.cursor = Cursor::default();
@@ -246,6 +299,7 @@ impl<'a> Routing<'a> {
         topology: &Topology,
         vhost: &VHost,
         exchange: &ExchangeEntry,
+        table: &Matcher,
         budget: &mut Budget,
     ) -> Result<(), Interruption> {
         let is_other = |user: &&str| self.sender.is_none_or(|sender| sender.user != *user);
@@ -322,7 +376,7 @@ impl<'a> Routing<'a> {
             self.has_matched = true;
             found(target);
         };
-        (exchange.matcher).route(&self.message, &mut self.cursor, budget, matched)?;
+        table.route(&self.message, &mut self.cursor, budget, matched)?;
         if !self.has_matched
             && let Some(name) = &exchange.info.alternate_exchange
         {

@@ -132,6 +132,56 @@ fn replacing_a_binding_during_a_pause_makes_no_message_unroutable() {
 }
 
 #[test]
+fn queue_whose_binding_is_replaced_in_every_pause_gets_the_message_beside_others() {
+    let long = text(&("a".repeat(100_000) + "order-7;"));
+    let mut state = selectors(1000);
+    add(&mut state, queue("moving"));
+    // The walk reaches the first binding last, and has passed each of the others.
+    let mut pattern = "a%;".to_owned();
+    add(&mut state, bind_like("moving", &pattern));
+    let routed = route_in_slices(&mut state, &[], &long, |state| {
+        let next = format!("{};", "%".repeat(pattern.len()));
+        add(state, bind_like("moving", &next));
+        let old = std::mem::replace(&mut pattern, next);
+        add(state, Command::Unbind(bind_like("moving", &old)));
+    });
+    assert_eq!(routed.queues.unwrap(), ["q1", "moving"]);
+}
+
+#[test]
+fn constant_changes_do_not_repeat_the_work_for_an_unroutable_message() {
+    let long = text(&"a".repeat(100_000));
+    let mut state = selectors(1000);
+    let undisturbed = route(&mut state, &[], &long).steps;
+    let routed = route_in_slices(&mut state, &[], &long, |state| {
+        let pattern = format!("b{}", state.index);
+        add(state, bind_like("q0", &pattern));
+    });
+    assert!(routed.steps < undisturbed + Budget::SLICE_STEPS);
+    assert!(routed.queues.unwrap().is_empty());
+}
+
+#[test]
+fn exchange_that_is_bound_during_a_pause_is_visited() {
+    let long = text(&"a".repeat(100_000));
+    let mut state = selectors(200);
+    add(&mut state, exchange("entry", "fanout"));
+    add(&mut state, bind("entry", "q0", ""));
+    let routed = route_in_slices(&mut state, &[], &long, |state| {
+        let arguments = bind_like("q0", "%").arguments;
+        let to_exchange = bind_exchange("x", "entry", "");
+        add(
+            state,
+            ChangeBinding {
+                arguments,
+                ..to_exchange
+            },
+        );
+    });
+    assert_eq!(routed.queues.unwrap(), ["q0"]);
+}
+
+#[test]
 fn selectors_share_one_budget() {
     let mut state = selectors(3000);
     let long = text(&("a".repeat(100_000) + "order-999;"));
