@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use leveret_bytes::QueueId;
-use leveret_node::Node;
-use leveret_shovel::shovel::Host;
+use leveret_node::{Node, QueueCensus};
+use leveret_shovel::shovel::{Backlog, Host};
 use leveret_topology::{Command, QueueType, ShovelId};
 use serde_json::Value;
 use tokio::io::DuplexStream;
@@ -44,6 +44,18 @@ impl Host for InProcess {
     fn store_position(&self, vhost: &str, name: &str, value: Value) -> bool {
         let set = Command::SetShovelPosition(self.shovel_id(vhost, name), value);
         self.node.metadata().submit_and_wait(&set).is_ok()
+    }
+
+    fn backlog(&self, vhost: &str, queue: &str) -> Result<Backlog, String> {
+        let Some(queue) = self.node.topology().queue(vhost, queue).cloned() else {
+            return Ok(Backlog::default());
+        };
+        let census = QueueCensus::among(self.node.queue_reports(), std::iter::once(&*queue));
+        let counts = census.of(&queue).ok_or("the queue has no leader")?;
+        Ok(Backlog {
+            ready: counts.view.depth.ready,
+            may_have_held: counts.view.depth.unacked + counts.retrying > 0,
+        })
     }
 
     fn stream_id(&self, vhost: &str, queue: &str) -> Option<QueueId> {

@@ -3,7 +3,7 @@
 import json
 
 import pika
-from harness.cluster import ctl, name_of
+from harness.cluster import ctl, name_of, rows
 from test_nodes import DEADLINE_S, connect, until
 
 COUNT = 600
@@ -12,8 +12,7 @@ SHOVEL = {"src-uri": "amqp://", "dest-uri": "amqp://", "src-queue": "from", "des
 
 def shovels(node):
     """The shovels that run, as a node knows of them."""
-    rows = json.loads(ctl(node, "shovel_status", "--formatter", "json", "--silent"))
-    return [row for row in rows if row["state"] == "running"]
+    return [row for row in rows(node, "shovel_status") if row["state"] == "running"]
 
 
 def nodes_of(node):
@@ -49,3 +48,30 @@ def test_a_shovel_outlives_the_node_that_it_runs_on(cluster):
     runs.start()
     until(lambda: len(shovels(runs)) == 1, "it runs on one node of three")
     connection.close()
+
+
+def test_shovel_of_a_backlog_moves_it_although_its_node_is_killed(cluster):
+    first, *_, victim = cluster.nodes
+    channel = connect(first).channel()
+    channel.confirm_delivery()
+    ctl(first, "set_policy", "full", "^to", '{"max-length": 0, "overflow": "reject-publish"}')
+    names = [f"from{number}" for number in range(12)]
+    channel.queue_declare("to", durable=True)
+    for name in names:
+        channel.queue_declare(name, durable=True)
+        channel.basic_publish("", name, name.encode(), pika.BasicProperties(delivery_mode=2))
+        ctl(first, "set_parameter", "shovel", name, json.dumps(SHOVEL | {"src-queue": name, "src-delete-after": "queue-length"}))
+
+    def held():
+        return sum(row["messages_unacknowledged"] for row in rows(first, "list_queues", "messages_unacknowledged"))
+
+    until(lambda: held() == len(names), "the shovels hold their messages")
+    assert name_of(victim) in {row["node"] for row in rows(first, "shovel_status")}
+    victim.kill()
+    until(lambda: all(row["state"] == "blocked" for row in rows(first, "shovel_status")), "the other nodes have taken over")
+    ctl(first, "clear_policy", "full")
+    until(lambda: not rows(first, "list_parameters"), "the shovels have ended")
+    assert [name for name in names if channel.queue_declare(name, passive=True).method.message_count] == []
+    assert channel.queue_declare("to", passive=True).method.message_count >= len(names)
+    channel.connection.close()
+    victim.start()

@@ -11,7 +11,7 @@ use super::queues::{bind, binding, declare};
 use super::{Shovel, State};
 use crate::connect::Connector;
 use crate::declared::Declared;
-use crate::definition::{Definition, DeleteAfter, PREFETCH, Source, Target};
+use crate::definition::{Definition, PREFETCH, Source, Target};
 use crate::position::{Offsets, Passed, Position};
 use crate::renewal::{Renewal, put_unless_behind};
 
@@ -39,8 +39,9 @@ pub(super) struct Destination<'a> {
 impl Shovel {
     pub(super) async fn once(&self, attempt: usize) -> Result<Attempt, Failure> {
         let definition = &self.definition;
+        let limit = Box::pin(self.limit(attempt)).await?;
         if let Target::Url(webhook) = &definition.target {
-            return Box::pin(self.post(webhook, attempt)).await;
+            return Box::pin(self.post(webhook, attempt, limit)).await;
         }
         let (uri, mut client) = self
             .connector()
@@ -51,10 +52,11 @@ impl Shovel {
             client.carry_originals();
         }
         let shown = &uri.shown;
-        self.move_to(Destination { client, shown }, attempt).await
+        self.move_to(Destination { client, shown }, attempt, limit)
+            .await
     }
 
-    fn connector(&self) -> Connector<'_> {
+    pub(super) fn connector(&self) -> Connector<'_> {
         Connector {
             host: &*self.host,
             vhost: VHOST,
@@ -62,11 +64,12 @@ impl Shovel {
         }
     }
 
-    /// Connects to the source, and moves its messages to `destination`.
+    /// Connects to the source, and moves up to `limit` of its messages to `destination`.
     pub(super) async fn move_to(
         &self,
         destination: Destination<'_>,
         attempt: usize,
+        limit: Option<u64>,
     ) -> Result<Attempt, Failure> {
         let Destination {
             client: mut destination,
@@ -90,27 +93,20 @@ impl Shovel {
             declared.map_err(Failure::Destination)?;
         }
         let stored = self.host.position(&definition.vhost, &definition.name);
-        let (queue, length) = match &definition.source {
-            Source::Queue(queue) if definition.src_link().is_some() => (queue.name.clone(), 0),
+        let queue = match &definition.source {
+            Source::Queue(queue) if definition.src_link().is_some() => queue.name.clone(),
             Source::Queue(queue) => {
                 let mut queue = queue.clone();
                 if queue.name.is_empty() {
                     queue.name = at_source.last_queue.to_string_lossy().into_owned();
                 }
-                let length = declare(&mut source, &queue).await;
-                (queue.name, length.map_err(Failure::Source)?)
+                let declared = declare(&mut source, &queue).await;
+                declared.map_err(Failure::Source)?;
+                queue.name
             }
             Source::Exchange(exchange, key) => {
                 let name = bind(definition, &mut source, self.buffer_name(), exchange, key).await;
-                (name.map_err(Failure::Source)?, 0)
-            }
-        };
-        let limit = match definition.delete_after {
-            DeleteAfter::Never => None,
-            DeleteAfter::QueueLength => Some(length),
-            DeleteAfter::Count(count) => {
-                let moved = self.status.lock().moved;
-                Some(count.saturating_sub(moved))
+                name.map_err(Failure::Source)?
             }
         };
         let (mut position, arguments) = self.start_position(stored, src_uri, &queue).await?;

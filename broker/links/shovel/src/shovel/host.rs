@@ -3,6 +3,15 @@
 use leveret_bytes::QueueId;
 use tokio::io::DuplexStream;
 
+/// The messages of a source queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    /// The number that a consumer can get.
+    pub ready: u64,
+    /// Further messages may come back from a consumer.
+    pub may_have_held: bool,
+}
+
 /// The broker that shovels run in.
 pub trait Host: Send + Sync + 'static {
     /// Opens an in-process connection. If `trusted`, the login needs no password.
@@ -17,6 +26,11 @@ pub trait Host: Send + Sync + 'static {
     fn store_position(&self, _vhost: &str, _name: &str, _value: serde_json::Value) -> bool {
         true
     }
+    /// The backlog of a local queue. A missing queue has none. Blocks.
+    ///
+    /// # Errors
+    /// The queue has no leader.
+    fn backlog(&self, vhost: &str, queue: &str) -> Result<Backlog, String>;
     /// The id of a local queue, if it is a stream.
     fn stream_id(&self, _vhost: &str, _queue: &str) -> Option<QueueId> {
         None

@@ -3,6 +3,7 @@
 
 mod attempt;
 mod host;
+mod limit;
 mod post;
 mod progress;
 mod queues;
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use self::attempt::Attempt;
 use crate::definition::Definition;
 
-pub use host::Host;
+pub use host::{Backlog, Host};
 pub use status::{State, Status};
 
 /// Runs a definition and publishes its status.

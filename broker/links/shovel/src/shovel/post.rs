@@ -26,7 +26,12 @@ const REFUSALS: [u16; 6] = [400, 409, 413, 415, 422, 431];
 
 impl Shovel {
     /// Runs one attempt with a webhook as its destination.
-    pub(super) async fn post(&self, webhook: &Webhook, attempt: usize) -> Result<Attempt, Failure> {
+    pub(super) async fn post(
+        &self,
+        webhook: &Webhook,
+        attempt: usize,
+        limit: Option<u64>,
+    ) -> Result<Attempt, Failure> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let destination = Destination {
             client: Client::over(Box::new(near)),
@@ -37,7 +42,7 @@ impl Shovel {
             webhook: webhook.clone(),
             refused: BTreeMap::new(),
         };
-        let mut moving = pin!(self.move_to(destination, attempt));
+        let mut moving = pin!(self.move_to(destination, attempt, limit));
         let served = tokio::select! {
             ended = &mut moving => return ended,
             served = poster.serve(Client::over(Box::new(far))) => served,

@@ -67,14 +67,14 @@ impl Shovel {
     }
 }
 
-/// Declares a missing queue as durable, unless it is predeclared. Returns its message count.
-pub(super) async fn declare(client: &mut Client, queue: &Queue) -> Result<u64, Closed> {
+/// Declares a missing queue as durable, unless it is predeclared.
+pub(super) async fn declare(client: &mut Client, queue: &Queue) -> Result<(), Closed> {
     let passive = QueueDeclare {
         queue: short(&queue.name)?,
         passive: true,
         ..Default::default()
     };
-    let answer = match client.call(passive).await {
+    match client.call(passive).await {
         Err(closed) if closed.is(ReplyCode::NotFound) && !queue.predeclared => {
             client.open_again().await?;
             let declare = QueueDeclare {
@@ -83,16 +83,9 @@ pub(super) async fn declare(client: &mut Client, queue: &Queue) -> Result<u64, C
                 arguments: queue.arguments.clone(),
                 ..Default::default()
             };
-            client.call(declare).await?
+            client.call(declare).await.map(drop)
         }
-        answer => answer?,
-    };
-    match answer {
-        Method::QueueDeclareOk(ok) => Ok(u64::from(ok.message_count)),
-        other => Err(Closed::Lost(format!(
-            "the broker answered queue.declare with {}",
-            other.name()
-        ))),
+        answer => answer.map(drop),
     }
 }
 
@@ -114,7 +107,7 @@ pub(super) async fn bind(
             predeclared: false,
         };
         match declare(client, &queue).await {
-            Ok(_) => {
+            Ok(()) => {
                 return client
                     .call(binding(&queue.name, exchange, key)?)
                     .await
