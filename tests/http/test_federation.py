@@ -336,6 +336,20 @@ def test_link_counts_the_messages_that_no_binding_wants(api, site):
     api.eventually(f"/federation-links/{down}", lambda links: [(it["messages_moved"], it["messages_dropped"]) for it in links] == [(0, 1)])
 
 
+def test_backlog_waits_for_the_first_binding_of_an_exchange(managed, api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    build_backlog(api, up, upstream, down, downstream)
+    assert api.delete(f"/policies/{down}/fed").status == 204
+    bound(api, up, "fed", [])
+    downstream.queue_unbind("inbox", "fed", "k")
+    assert api.delete(f"/policies/{down}/full").status == 204
+    federate(api, down, f"amqp:///{up}")
+    until(lambda: "has no bindings" in ctl(managed.server, "federation_status"), "the link waits")
+    downstream.queue_bind("inbox", "fed", "k")
+    assert take(downstream, "inbox")[2] == b"waited"
+    assert running(api, down)[0]["messages_dropped"] == 0
+
+
 def test_links_deliver_after_their_objects_are_declared_again(api, site):
     """The links run side by side, because each takes up to five seconds to notice."""
 

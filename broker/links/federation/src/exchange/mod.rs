@@ -5,7 +5,9 @@
 //! downstream: link ─▶ exchange ─▶ queues
 //! ```
 //!
-//! The queue on the upstream is durable, and holds the messages while the link is down.
+//! The queue on the upstream is durable, and holds the messages while the link is down. The link
+//! leaves such a backlog there until the local exchange has a binding: an exchange that is declared
+//! again gets its link before its bindings, and would drop every message.
 
 mod bindings;
 mod setup;
@@ -65,10 +67,23 @@ pub(crate) async fn run(
     let plan = link.transfer_plan(&queue, &arguments);
     let mut transfer = Transfer::open(&mut source, &mut local, &plan, &mut forwarder).await?;
     let consume = transfer.consume(&link.spec.upstream.consumer_tag)?;
-    let consumed = transfer.source().call(consume).await;
-    consumed.map_err(Failure::Source)?;
-    setup::unlock(transfer.source(), &route).map_err(Failure::Source)?;
-    link.set_running(uri);
+    let mut deferred = None;
+    let is_unbound = link.bindings.borrow().is_empty();
+    if is_unbound
+        && setup::has_backlog(transfer.source(), &route)
+            .await
+            .map_err(Failure::Source)?
+    {
+        deferred = Some(consume);
+        link.set_stalled(Some(
+            "the local exchange has no bindings, so its backlog waits",
+        ));
+    } else {
+        let consumed = transfer.source().call(consume).await;
+        consumed.map_err(Failure::Source)?;
+        setup::unlock(transfer.source(), &route).map_err(Failure::Source)?;
+        link.set_running(uri);
+    }
 
     // A method that the upstream refuses closes the channel, which fails the next step.
     let mut renewal = Renewal::new(link.connector(), uri);
@@ -81,6 +96,11 @@ pub(crate) async fn run(
                 let bindings = changes.borrow_and_update().clone();
                 for method in bound.update(&route, &bindings) {
                     transfer.source().put(method);
+                }
+                if let Some(consume) = deferred.take_if(|_| !bindings.is_empty()) {
+                    transfer.source().put(consume);
+                    setup::unlock(transfer.source(), &route).map_err(Failure::Source)?;
+                    link.set_running(uri);
                 }
             }
             () = &mut check, if can_send || transfer.is_stalled() => {

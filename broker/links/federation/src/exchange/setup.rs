@@ -221,6 +221,17 @@ async fn lock(client: &mut Client, route: &Route) -> Result<(), Closed> {
     client.call(declare).await.map(drop)
 }
 
+/// Whether messages wait in the link's queue.
+pub(super) async fn has_backlog(client: &mut Client, route: &Route) -> Result<bool, Closed> {
+    let passive = QueueDeclare {
+        queue: short(&route.queue())?,
+        passive: true,
+        ..Default::default()
+    };
+    let reply = client.call(passive).await?;
+    Ok(matches!(reply, Method::QueueDeclareOk(ok) if ok.message_count > 0))
+}
+
 /// Releases the lock. It waits for no reply, which would come behind the first deliveries.
 pub(super) fn unlock(client: &mut Client, route: &Route) -> Result<(), Closed> {
     client.put(QueueDelete {
