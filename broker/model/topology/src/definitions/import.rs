@@ -1,4 +1,5 @@
-//! Plans an import of definitions as a list of commands, in RabbitMQ's order.
+//! Plans an import of definitions as a list of commands, in RabbitMQ's order of sections. `order`
+//! changes that where a state in between would lose messages.
 //!
 //! Each command is applied separately, because a queue's id is the index of its command. As in
 //! RabbitMQ, an error does not roll back earlier commands.
@@ -181,6 +182,7 @@ impl ImportPlan {
                 plan.section(name, plan_item)?;
             }
         }
+        super::order::arrange(&mut plan.done.steps);
         // The users are read twice.
         let mut seen = FxHashSet::default();
         plan.done.warnings.retain(|line| seen.insert(line.clone()));

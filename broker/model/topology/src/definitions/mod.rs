@@ -7,6 +7,7 @@ mod file;
 mod import;
 mod item;
 mod json;
+mod order;
 mod secrets;
 
 pub use export::{Exported, RABBITMQ_4_VERSION, RABBITMQ_VERSION};
