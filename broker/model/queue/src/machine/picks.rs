@@ -136,6 +136,13 @@ impl Machine {
         is_done == Some(true)
     }
 
+    /// Whether a purge would take at most `messages`, all with numbers below `end`. `None` as for
+    /// [`Machine::list`].
+    pub fn purge_stays_within(&self, id: QueueId, messages: u64, end: Seq) -> Option<bool> {
+        let queue = self.listable(id)?;
+        Some(queue.next_seq <= end && queue.depth().ready + queue.retrying().0 <= messages)
+    }
+
     fn with_picks<R>(
         &mut self,
         id: QueueId,

@@ -50,7 +50,8 @@ impl Floor {
     }
 
     fn may_drop(self, queue: &QueueInfo, counts: &QueueCounts<'_>) -> bool {
-        let (settings, depth) = (&queue.settings, &counts.view.depth);
+        let settings = &queue.settings;
+        let depth = &counts.view.depth;
         let lowest = |floor: u64, own: Option<u64>| floor.min(own.unwrap_or(u64::MAX));
         // A stream also drops by age, and counts more than the bodies.
         queue.kind == QueueType::Stream && counts.all > 0
@@ -65,7 +66,8 @@ fn limited(
     vhost: &VHost,
     changes: &[&Command],
 ) -> Vec<(Arc<QueueInfo>, Floor)> {
-    let (mut new, mut replaced) = (Vec::new(), Vec::new());
+    let mut new = Vec::new();
+    let mut replaced = Vec::new();
     for change in changes {
         match change {
             Command::SetPolicy(set) => {

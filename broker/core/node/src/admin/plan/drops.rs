@@ -110,7 +110,8 @@ pub(super) fn predict(
     plan: &mut Plan,
 ) -> Vec<Arc<QueueInfo>> {
     let finder = Finder::new(&admin.base, &admin.queues);
-    let (mut expiring, mut in_passing) = (Vec::new(), Vec::new());
+    let mut expiring = Vec::new();
+    let mut in_passing = Vec::new();
     let mut budget = Budget {
         pages: PAGES_MAX,
         probes: PROBES_MAX,
@@ -157,8 +158,9 @@ pub(super) fn predict(
     }
     if !in_passing.is_empty() {
         let text = format!(
-            "Policies take effect in the order of the file, so a lower limit applies for a moment to \
-             {}. It may drop fewer messages than planned; reorder them to avoid it.",
+            "Policies take effect one at a time, so a lower limit applies for a moment to \
+             {}. It may drop fewer messages than planned. To avoid it, first set the policy that \
+             applies in the end.",
             some_of(in_passing.into_iter())
         );
         plan.say(Level::Harm, text);
@@ -288,7 +290,8 @@ impl<'a> Trim<'a> {
         let Some(first) = first_from(from).map(|found| found.seq) else {
             return Some(0);
         };
-        let (mut aged, mut end) = (0, self.messages);
+        let mut aged = 0;
+        let mut end = self.messages;
         while aged < end {
             budget.take_probe()?;
             let middle = aged.midpoint(end);

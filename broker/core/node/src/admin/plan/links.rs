@@ -60,7 +60,8 @@ impl End {
     /// What the end lacks in `topology`. Each reason is judged by itself, so that a plan does not
     /// show whether a URI's password is right.
     fn obstacles(&self, topology: &Topology) -> [Option<String>; 4] {
-        let (vhost, is_local) = (&self.vhost, self.address.is_none());
+        let vhost = &self.vhost;
+        let is_local = self.address.is_none();
         let user = self.user.as_deref();
         let lacks_access = |user: &&str| {
             topology.user(user).is_none()

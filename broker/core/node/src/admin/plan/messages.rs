@@ -19,7 +19,8 @@ pub(super) fn count(admin: &Admin, record: &mut Record) {
     let reports = QueueReports::new(&admin.base, &admin.queues);
     let census = QueueCensus::among(&reports, queues.iter().map(|(queue, _)| &**queue));
     let contents = reports.contents(&census, queues.iter().map(|(queue, _)| &**queue));
-    let (plan, finder) = (&mut record.plan, Finder::new(&admin.base, &admin.queues));
+    let plan = &mut record.plan;
+    let finder = Finder::new(&admin.base, &admin.queues);
     let mut consumers = 0;
     for ((queue, extent), content) in queues.into_iter().zip(contents) {
         let counts = census.of(&queue);

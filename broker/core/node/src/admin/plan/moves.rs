@@ -50,7 +50,8 @@ pub(super) fn predict(
     };
     let unchanged = balanced(Outlook::of(topology), &conditions);
     let changed = balanced(rehearsal.outlook, &conditions);
-    let (unchanged, changed) = (unchanged.topology(), changed.topology());
+    let unchanged = unchanged.topology();
+    let changed = changed.topology();
     let mut report = Report {
         topology,
         census,
@@ -71,7 +72,8 @@ pub(super) fn predict(
     }
     // New groups on named nodes can make the balancing move replicas of other groups.
     for (group, _) in unchanged.placed_groups() {
-        let (from, to) = (unchanged.holders_of(group), changed.holders_of(group));
+        let from = unchanged.holders_of(group);
+        let to = changed.holders_of(group);
         if from == to {
             continue;
         }

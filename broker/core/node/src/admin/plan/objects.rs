@@ -177,7 +177,8 @@ fn vhost_limits(vhost: &Name, after: &Map<String, Value>, now: &Topology) -> Vec
 
 /// A virtual host with its contents, except the queues, which the outcome has.
 fn deleted_vhost(vhost: &VHost, now: &Topology) -> Vec<Described> {
-    let (change, name) = (Change::Deletes, vhost.name());
+    let change = Change::Deletes;
+    let name = vhost.name();
     let own = Described::new(change, "virtual host", None, name);
     let mut all = vec![own.of_value(&Replaceable::Vhost(name.clone()), now)];
     let mut exchanges = vhost.exchanges();
@@ -266,14 +267,18 @@ pub(super) fn of_command(now: &Topology, command: &Command) -> Vec<Described> {
             return limits(&format!("user {}", set.user), &before, &set.limits);
         }
         Command::SetPermissions(set) => {
-            let (configure, write, read) = (&set.configure, &set.write, &set.read);
+            let configure = &set.configure;
+            let write = &set.write;
+            let read = &set.read;
             permission(Change::Grants, &set.vhost, &set.user, now).detail(format!(
                 "configure \"{configure}\", write \"{write}\", read \"{read}\""
             ))
         }
         Command::ClearPermissions(clear) => permission(deletes, &clear.vhost, &clear.user, now),
         Command::SetTopicPermissions(set) => {
-            let (exchange, write, read) = (&set.exchange, &set.write, &set.read);
+            let exchange = &set.exchange;
+            let write = &set.write;
+            let read = &set.read;
             topic_permission(Change::Grants, &set.vhost, &set.user, now).detail(format!(
                 "for {exchange}, write \"{write}\", read \"{read}\""
             ))
@@ -284,8 +289,9 @@ pub(super) fn of_command(now: &Topology, command: &Command) -> Vec<Described> {
                 .detail(format!("for {exchange}"))
         }
         Command::SetPolicy(set) => {
-            let (pattern, priority, definition) =
-                (&set.pattern, set.priority, json!(set.definition));
+            let pattern = &set.pattern;
+            let priority = set.priority;
+            let definition = json!(set.definition);
             policy(puts, &set.vhost, &set.name, set.operator, now).detail(format!(
                 "{definition} for \"{pattern}\", priority {priority}"
             ))

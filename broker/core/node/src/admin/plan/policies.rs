@@ -115,7 +115,8 @@ impl PolicyChanges {
         topology: &Topology,
         plan: &mut Plan,
     ) -> Vec<Arc<QueueInfo>> {
-        let (mut moving, mut limited) = (Vec::new(), Vec::new());
+        let mut moving = Vec::new();
+        let mut limited = Vec::new();
         let names_vhosts = self.vhosts.len() > 1;
         for (vhost, earlier) in &self.vhosts {
             let change =

@@ -5,7 +5,6 @@ use leveret_topology::QueueInfo;
 
 use crate::admin::{Admin, AdminError};
 use crate::queues::search::{Filter, Finder, Mode, Removal, Scan, State};
-use crate::{QueueCensus, QueueReports};
 
 impl Admin {
     /// Removes a queue's waiting messages, or only those of `selection`. Returns their number.
@@ -17,36 +16,17 @@ impl Admin {
         queue: &QueueInfo,
         selection: Option<&Selection>,
     ) -> Result<u64, AdminError> {
-        let finder = Finder::new(&self.base, &self.queues);
         match selection {
-            Some(selection) if self.has_more(&finder, queue, selection)? => {
-                remove_selected(&finder, queue, selection)
+            Some(selection) => {
+                remove_selected(&Finder::new(&self.base, &self.queues), queue, selection)
             }
-            _ => self
-                .queues
-                .purge_and_wait(queue)
-                .ok_or(AdminError::NoLeader),
+            None => (self.queues.purge_and_wait(queue)).ok_or(AdminError::NoLeader),
         }
-    }
-
-    /// Whether a message has arrived or come back since the selection was made.
-    fn has_more(
-        &self,
-        finder: &Finder,
-        queue: &QueueInfo,
-        selection: &Selection,
-    ) -> Result<bool, AdminError> {
-        let reports = QueueReports::new(&self.base, &self.queues);
-        let census = QueueCensus::among(&reports, std::iter::once(queue));
-        let counts = census.of(queue).ok_or(AdminError::NoLeader)?;
-        Ok(
-            counts.view.depth.ready + counts.retrying > selection.messages
-                || finder.end(queue)? > selection.seqs.end,
-        )
     }
 }
 
-/// Removes the messages page by page, as the message tools do.
+/// Purges the queue at once if it has no other messages. Otherwise removes the selected ones page by
+/// page, as the message tools do.
 fn remove_selected(
     finder: &Finder,
     queue: &QueueInfo,
@@ -54,11 +34,15 @@ fn remove_selected(
 ) -> Result<u64, AdminError> {
     let job = leveret_host::random::fast() >> 16;
     let mut scan = Scan::new(Filter::default(), 0);
-    (scan.mode, scan.seqs) = (Mode::Reserve(job), selection.seqs.clone());
+    scan.mode = Mode::Reserve(job);
+    scan.seqs = selection.seqs.clone();
     let mut removed = 0;
     while removed < selection.messages && !scan.seqs.is_empty() {
         scan.limit = selection.messages - removed;
-        let mut found = finder.next_page(queue, &mut scan)?.found;
+        scan.may_purge = scan.seqs.start == 0;
+        let page = finder.next_page(queue, &mut scan)?;
+        removed += page.purged.unwrap_or(0);
+        let mut found = page.found;
         if found.is_empty() {
             continue;
         }

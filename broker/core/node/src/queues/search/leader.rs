@@ -202,24 +202,55 @@ impl Finder {
                 effects,
             )
         };
-        let is_done = match self.queues.group_handle(queue.group)? {
-            GroupHandle::Replicated(group) => {
-                let (is_done, change) = group.replica().change(now_ms, remove)?;
-                let outcome = || group.replica().has_committed(&change);
-                is_done && self.wait(COMMIT_TIMEOUT, || outcome() != Some(false)) && outcome()?
-            }
-            local => {
-                let (is_done, journal) = (local.change(now_ms, remove)?, store.journal());
-                if let Err(error) = journal.wait_durable(journal.end()) {
-                    return Some(Err(error.to_string()));
-                }
-                is_done
-            }
+        let is_done = match self.commit(queue, now_ms, remove)? {
+            Ok(is_done) => is_done,
+            Err(error) => return Some(Err(error)),
         };
         if !picks.is_empty() {
             self.queues.dead_letters().stuck.forget_keys(queue.id);
         }
         is_done.then(|| Ok(Page::default()))
+    }
+
+    /// Checks and purges under one hold of the group's lock, so that no publish comes in between.
+    pub(super) fn purge_or_scan_here(&self, queue: &QueueInfo, scan: &Scan) -> Option<Outcome> {
+        let now_ms = self.base.now_ms();
+        let purge = |machine: &mut Machine, effects: &mut Effects| {
+            let is_within = machine.purge_stays_within(queue.id, scan.limit, scan.seqs.end)?;
+            Some(is_within.then(|| machine.purge(queue.id, now_ms, &*self.base.bodies, effects)))
+        };
+        match self.commit(queue, now_ms, purge)?.transpose()? {
+            Ok(None) => self.scan_here(queue, scan),
+            result => Some(result.map(|purged| Page {
+                purged,
+                ..Page::default()
+            })),
+        }
+    }
+
+    /// Changes a queue, and waits until that is durable or committed.
+    fn commit<R>(
+        &self,
+        queue: &QueueInfo,
+        now_ms: u64,
+        change: impl FnOnce(&mut Machine, &mut Effects) -> R,
+    ) -> Option<Result<R, String>> {
+        match self.queues.group_handle(queue.group)? {
+            GroupHandle::Replicated(group) => {
+                let (result, pending) = group.replica().change(now_ms, change)?;
+                let outcome = || group.replica().has_committed(&pending);
+                let has_ended = self.wait(COMMIT_TIMEOUT, || outcome() != Some(false));
+                (has_ended && outcome()?).then_some(Ok(result))
+            }
+            local => {
+                let result = local.change(now_ms, change)?;
+                let journal = self.base.bodies.journal();
+                Some(match journal.wait_durable(journal.end()) {
+                    Ok(_) => Ok(result),
+                    Err(error) => Err(error.to_string()),
+                })
+            }
+        }
     }
 }
 

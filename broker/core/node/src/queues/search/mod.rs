@@ -168,6 +168,7 @@ impl Finder {
             return None;
         }
         match step {
+            Step::Scan(scan) if scan.may_purge => self.purge_or_scan_here(queue, scan),
             Step::Scan(scan) => self.scan_here(queue, scan),
             Step::Remove(removal) => self.remove_here(queue, removal),
         }

@@ -22,6 +22,10 @@ pub(crate) struct Scan {
     /// Conditions on the age apply to the moment that lies this far back.
     pub elapsed_ms: u64,
     pub mode: Mode,
+    /// If `seqs.end` and `limit` cover every waiting message, the leader purges the queue instead. A
+    /// leader of release 0.7.0 ignores this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_purge: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,7 @@ impl Scan {
             body: 0..body_max,
             elapsed_ms: 0,
             mode: Mode::Waiting,
+            may_purge: false,
         }
     }
 
@@ -148,6 +153,9 @@ pub(crate) struct Page {
     pub total: u64,
     /// The numbers that are left. Messages that arrive later are not among them.
     pub rest: Range<Seq>,
+    /// The number of messages that [`Scan::may_purge`] has removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purged: Option<u64>,
 }
 
 /// A leader's answer: a page, or the reason for a failure that a retry does not end.
