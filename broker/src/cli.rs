@@ -1,13 +1,13 @@
 //! The command line of the `leveret` binary. Invoked under the name of a RabbitMQ tool, the binary
 //! acts as that tool.
 
-mod access_check;
 mod config_check;
 mod help;
 mod login_rules;
 mod manual;
 mod node_files;
 mod system_user;
+mod upgrade_check;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -80,6 +80,7 @@ fn ungrouped_command() -> Command {
         .subcommand(leveret_ctl::message_tools::command())
         .subcommands(manual::commands())
         .subcommand(config_check::command())
+        .subcommand(upgrade_check::command())
         .subcommand(migrate_command())
         .subcommand(ctl_command("status", "Shows the node's status; short for `leveret ctl status`"))
         .subcommand(ctl_command("top", "Shows the queues live, with their depths and rates; short for `leveret ctl top`"))
@@ -214,6 +215,7 @@ pub fn main() -> ExitCode {
         }
         Some((name @ ("version" | "completions" | "man"), matches)) => manual::run(name, matches),
         Some(("config", matches)) => config_check::main(matches),
+        Some(("check-upgrade", matches)) => upgrade_check::main(matches),
         Some((name @ ("backup" | "restore"), matches)) => Ok(leveret_backup::run(name, matches)),
         Some(("messages", matches)) => Ok(leveret_ctl::message_tools::run(matches)),
         Some(("check", matches)) => check(matches),

@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 from previous_release import PREVIOUS
 
+NEED_PREVIOUS = ("test_rolling_upgrade.py", "test_encryption_upgrade.py", "test_upgrade_check.py")
+
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     is_long = collection_path.name in ("test_installed.py", "test_packages.py", "test_skipped_releases.py")
-    is_long |= collection_path.name in ("test_rolling_upgrade.py", "test_encryption_upgrade.py") and not os.environ.get(PREVIOUS.variable)
+    is_long |= collection_path.name in NEED_PREVIOUS and not os.environ.get(PREVIOUS.variable)
     return True if is_long and not config.getoption("--long") else None

@@ -1,4 +1,4 @@
-"""`config check` and `doctor` name the users whose access an upgrade changes."""
+"""`check-upgrade` and `doctor` name the users whose access an upgrade changes."""
 
 import subprocess
 
@@ -20,8 +20,8 @@ def test_affected_users_are_named_beside_an_old_release(launch):
         api.post("/bindings/%2F/e/amq.fanout/e/amq.topic", {"routing_key": ""})
 
         def named():
-            command = [node.binary, "config", "check", "--data-dir", node.data_dir, "--set", "leveret.event_exchange=true"]
-            checked = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout
+            command = [node.binary, "check-upgrade", "--data-dir", node.data_dir, "--set", "leveret.event_exchange=true"]
+            checked = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stdout
             return {name for name in {*EXPECTED, "ordinary", "guest"} if f"user '{name}'" in checked}
 
         assert named() == set()
@@ -43,9 +43,11 @@ def test_routes_beyond_the_permissions_are_named_until_the_finalize(launch):
         node.start()
 
         def named():
-            report = ctl(node, "doctor", "--formatter", "json", code=None)
-            return [route in report for route in ("route from exchange 'own' to exchange 'amq.fanout'", "binding from exchange 'amq.direct' to exchange 'own'")]
+            command = [node.binary, "check-upgrade", "--data-dir", node.data_dir]
+            checked = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stdout
+            routes = "route from exchange 'own' to exchange 'amq.fanout'", "binding from exchange 'amq.direct' to exchange 'own'"
+            return [route in report for report in (ctl(node, "doctor", "--formatter", "json", code=None), checked) for route in routes]
 
-        assert named() == [True, True]
+        assert named() == [True] * 4
         ctl(node, "finalize_upgrade")
-        assert named() == [False, False]
+        assert named() == [False] * 4

@@ -164,7 +164,7 @@ def test_links_of_an_earlier_release_verify_their_server(launch, authority):
         assert not any(shovel_calls + upstream_calls) and len(unverified(server)) == 1
         # The check names the links only beside a node that has not migrated its data.
         version_file.unlink()
-        checked = subprocess.run([server.binary, "config", "check", "--data-dir", server.data_dir], capture_output=True, text=True, timeout=60, check=True)
+        checked = subprocess.run([server.binary, "check-upgrade", "--data-dir", server.data_dir], capture_output=True, text=True, timeout=60, check=False)
         assert "federation-upstream 'up' in vhost '/' will verify its server" in checked.stdout
 
         set_shovel(api, "old", f"{shovel}?cacertfile={authority.pem}")

@@ -85,9 +85,11 @@ struct Loaded {
 
 /// The result of a check.
 #[derive(Default)]
-struct Outcome {
+pub(super) struct Outcome {
     /// The reasons why a node would not start.
-    errors: Vec<String>,
+    pub(super) errors: Vec<String>,
+    /// The configuration, unless its text has errors.
+    pub(super) config: Option<Config>,
     /// The files of the configuration.
     files: Vec<String>,
     /// The user that the check has acted as, if it knows the node's.
@@ -127,7 +129,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
 }
 
 /// The given file, or that of the package if the command line describes no other node.
-fn file_to_check(matches: &ArgMatches) -> Result<Option<PathBuf>, String> {
+pub(super) fn file_to_check(matches: &ArgMatches) -> Result<Option<PathBuf>, String> {
     let describes_node = matches.get_flag("rabbitmq-server")
         || NODE_OPTIONS.iter().any(|name| matches.contains_id(name));
     if describes_node {
@@ -167,7 +169,7 @@ fn load(matches: &ArgMatches, file: Option<&Path>) -> Result<Loaded, String> {
     })
 }
 
-fn examine(matches: &ArgMatches, file: Option<&Path>) -> Result<Outcome, String> {
+pub(super) fn examine(matches: &ArgMatches, file: Option<&Path>) -> Result<Outcome, String> {
     let mut outcome = Outcome::default();
     // Root reads the configuration twice, because the data directory in it shows the node's user.
     let mut loaded = load(matches, file);
@@ -246,7 +248,8 @@ fn examine(matches: &ArgMatches, file: Option<&Path>) -> Result<Outcome, String>
             outcome.errors.push(error);
         }
     }
-    outcome.files = config.files;
+    outcome.files.clone_from(&config.files);
+    outcome.config = Some(config);
     outcome.files.retain(|path| has_settings(Path::new(path)));
     Ok(outcome)
 }
@@ -298,8 +301,6 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
     }
     lines.extend(protocol_warnings(config));
     lines.extend(chain_warnings(config));
-    let changes = super::access_check::warnings(config);
-    lines.extend(changes.iter().map(|line| one_line(line)));
     for (name, term) in &config.shovels.static_terms {
         if let Err(reason) = crate::shovels::configured::parse(name, term) {
             lines.push(format!("the static shovel `{name}` will not run: {reason}"));

@@ -12,7 +12,15 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Operate",
         &[
-            "status", "top", "doctor", "ctl", "calls", "trace", "config", "check",
+            "status",
+            "top",
+            "doctor",
+            "ctl",
+            "calls",
+            "trace",
+            "config",
+            "check",
+            "check-upgrade",
         ],
     ),
     ("Move data", &["messages", "backup", "restore", "migrate"]),

@@ -27,4 +27,5 @@ mod tool;
 
 pub use protocol::VERBS;
 pub use service::handle;
+pub use tool::definitions::read_definitions;
 pub use tool::{commands, run, run_through};

@@ -69,7 +69,7 @@ pub struct Uri {
     /// The TLS parameters; present if the scheme is `amqps`.
     pub tls: Option<TlsOptions>,
     /// A parameter that asks for TLS although the scheme is `amqp`. No connection is made then.
-    pub(super) unmet_tls_parameter: Option<String>,
+    pub unmet_tls_parameter: Option<String>,
     /// Seconds between heartbeats; 0 means none.
     pub heartbeat_s: u16,
     /// Timeout for connecting and the handshake.

@@ -19,7 +19,7 @@ const COMPONENTS: [&str; 2] = ["shovel", "federation-upstream"];
 const URI_FIELDS: [&str; 3] = ["src-uri", "dest-uri", "uri"];
 
 /// The URIs in a parameter's value.
-fn uris(value: &mut Value) -> impl Iterator<Item = &mut String> {
+pub fn uris(value: &mut Value) -> impl Iterator<Item = &mut String> {
     let fields = value.as_object_mut().into_iter().flatten();
     let fields = fields.filter(|(name, _)| URI_FIELDS.contains(&name.as_str()));
     let items = fields.flat_map(|(_, field)| match field {
@@ -37,7 +37,7 @@ fn tls_of(uri: &str) -> Option<TlsOptions> {
 }
 
 /// The parameters of all shovels and upstreams.
-pub(crate) fn links(topology: &Topology) -> Vec<SetParameter> {
+pub fn links(topology: &Topology) -> Vec<SetParameter> {
     let mut all = Vec::new();
     for vhost in topology.vhosts() {
         for component in COMPONENTS {

@@ -1,6 +1,6 @@
 //! Finds the users and policies that get less, or something else, than before an upgrade.
 //!
-//! `config check` names the changes of release 0.7.0, and `doctor` those of version 11.
+//! `check-upgrade` names the changes of release 0.7.0 and of version 11, and `doctor` the latter.
 
 use super::detours::{SHARED_EXCHANGES, TRACE_EXCHANGE};
 use super::{Actor, Permission};

@@ -2,6 +2,7 @@
 
 mod backup;
 mod conflicts;
+pub(crate) mod definitions;
 mod input;
 mod limits;
 mod links;
