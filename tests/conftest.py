@@ -95,6 +95,12 @@ class External(NamedTuple):
         return f"{scheme}://{user}:{password}@{host}:{port}/{vhost}"
 
 
+@pytest.fixture
+def own_temporary_folder(monkeypatch, tmp_path):
+    """Keeps the input that a refused `messages import` saves out of the machine's temporary folder."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+
+
 @pytest.fixture(scope="session")
 def launch(pytestconfig, tmp_path_factory):
     """Makes servers: `launch("name", **settings)`, not started. They end with the session."""

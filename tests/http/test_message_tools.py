@@ -17,7 +17,7 @@ from harness.cluster import ctl, name_of, rows
 from harness.federation import until
 from harness.management import Three, start
 
-pytestmark = pytest.mark.leveret_only
+pytestmark = [pytest.mark.leveret_only, pytest.mark.usefixtures("own_temporary_folder")]
 
 DEADLINE_S = 120
 # More than a queue keeps in memory.

@@ -2,6 +2,7 @@
 
 import pytest
 from harness.management import q
+from harness.servers import free_port
 from playwright.sync_api import expect
 from test_page_forms import asks, channel, is_warning, page, shared_page, submit, user  # noqa: F401
 
@@ -75,3 +76,15 @@ def test_shovel_that_has_ended_shows_its_result(page, channel):  # noqa: F811
     page.open("shovels")
     submit(page, page.unfold("Add a shovel"), "Add shovel", "was added", Name="once", Source="a", Destination="b", Ends="queue-length")
     expect(page.row("finished")).to_contain_text("has moved 2 messages")
+
+
+def test_shovel_to_a_url_has_that_type(page, channel, api, vhost):  # noqa: F811
+    channel.declare("a", durable=True)
+    page.open("shovels")
+    # The queue stays empty, so nothing is posted.
+    url, form = f"http://127.0.0.1:{free_port()}/hook", page.unfold("Add a shovel")
+    submit(page, form, "Add shovel", "name a queue or an exchange", Name="hook", Source="a")
+    submit(page, form, "Add shovel", "was added", Destination_URI=url, Destination_type="URL")
+    assert api.get(f"/parameters/shovel/{vhost}/hook").json["value"]["dest-uri"] == url
+    page.row("hook").get_by_role("button", name="Edit").click()
+    expect(page.tab.locator("form", has_text="Save shovel").get_by_label("Destination type")).to_have_value("URL")

@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 
 import pytest
 from harness.cluster import ctl
@@ -101,6 +102,33 @@ def test_policies_of_an_import_are_planned_together(broker, host):
     assert confirm(api, plan, *request, file).status == 412 and len(api.get(f"/policies/{host}").json) == 1
     assert api.post(request[1], file).headers["x-leveret-dropped"] == "4"
     api.eventually(f"/queues/{host}", lambda queues: counts(queues) == {"jobs": 5})
+
+
+@pytest.mark.parametrize("priority", [0, 5])
+def test_import_gives_no_queue_a_limit_that_another_of_its_policies_lifts(api, vhost, priority):
+    request = ("POST", f"/definitions/{vhost}")
+    small = {"name": "small", "pattern": "", "definition": {"max-length": 1}}
+    big = {"name": "big" if priority == 0 else "wide", "pattern": "^jobs", "priority": priority, "definition": {"max-length": 1000}}
+    declare(api, vhost, "jobs", 8)
+    file = {"policies": [small, big | {"priority": 9, "definition": {"max-length": 2}}, big]}
+    assert "drops 0 messages" in said(plan_of(api, *request, file))
+    assert api.post(request[1], file).status == 204
+    assert api.get(f"/policies/{vhost}/{big['name']}").json["definition"] == big["definition"]
+    assert len(bodies(api, vhost, "jobs")) == 8
+
+
+def test_outdated_plan_of_a_job_exits_as_that_of_ctl(managed, api, vhost, name):
+    def delete(*more):
+        words = [managed.server.binary, "messages", "delete", "q", "--limit", "5", "--vhost", name, "--data-dir", managed.server.data_dir, *more]
+        return subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
+
+    declare(api, vhost, "q", 1)
+    token = json.loads(delete("--dry-run", "--json").stdout)["plan"]
+    fewer_matches = re.sub(r"(\.\w+)-1(?=\.)", r"\1-0", token)
+    assert delete("--plan", fewer_matches).returncode == 75
+    api.delete(f"/queues/{vhost}/q")
+    declare(api, vhost, "q", 1)
+    assert delete("--plan", token).returncode == 75
 
 
 def test_plan_of_an_import_fails_as_the_import_would(api, vhost, name):

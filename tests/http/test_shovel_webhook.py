@@ -145,7 +145,7 @@ def test_failing_server_loses_nothing_and_gets_the_messages_in_order(api, vhost,
     status(api, vhost, lambda row: row["state"] == "running")
 
 
-def test_refused_message_stays_and_later_ones_pass_it(api, vhost, channel, webhook):
+def test_refused_message_stays_and_later_ones_pass_it(managed, api, vhost, channel, webhook):
     webhook.answer = lambda body: 422 if body == b"bad" else 200
     put(api, vhost, webhook.url)
     channel.basic_publish("", "from", b"bad")
@@ -154,6 +154,8 @@ def test_refused_message_stays_and_later_ones_pass_it(api, vhost, channel, webho
     until(lambda: b"a good one" in webhook.bodies(), "the later message arrives")
     await_depth(api, vhost, 1)
     assert status(api, vhost, lambda row: row["pending"] == 1)["state"] == "blocked"
+    advice = ctl(managed.server, "doctor", "--formatter", "json", code=None)
+    assert "Check the server at the shovel's URL" in advice and "dest-unroutable" not in advice
     webhook.answer = lambda _: 200
     assert status(api, vhost, lambda row: row["messages_moved"] == 2 and row["state"] == "running")
     assert webhook.bodies().count(b"a good one") == 1

@@ -17,7 +17,7 @@ from harness.cluster import ctl, name_of
 from harness.federation import channel_to, until
 from harness.management import DEADLINE_S
 
-pytestmark = pytest.mark.leveret_only
+pytestmark = [pytest.mark.leveret_only, pytest.mark.usefixtures("own_temporary_folder")]
 
 
 def environment(url, **more):
@@ -63,6 +63,12 @@ def developer(managed, api, vhost, name):
     api.put(f"/permissions/{vhost}/{vhost}", {"configure": "", "write": "", "read": "^mine"})
     yield f"amqp://{vhost}:secret@127.0.0.1:{managed.server.port}/{vhost}"
     api.delete(f"/users/{vhost}")
+
+
+def test_name_cannot_reverse_a_row(run, channel, name):
+    fill(channel, {"a\u202eb": 1})
+    for words in ("top", "-p", name), ("list_queues", "-p", name):
+        assert "a\\u202eb" in run(*words)
 
 
 def test_top_prints_one_sorted_and_filtered_table(run, channel, name):
@@ -222,6 +228,7 @@ def test_top_shows_a_user_only_its_virtual_hosts(run, managed, connection, chann
 
 def test_help_of_each_listing_names_the_columns_that_it_prints(run, managed):
     listings = [*run("ctl", "autocomplete", "list_").split(), "shovel_status", "federation_status"]
+    listings += ["quorum_status", "stream_status", "metadata_store_status"]
     assert len(listings) > 35
     for verb in listings:
         section = re.search(r"\nColumns.*?\n\n(.*?)\n\n", run("ctl", "help", verb), re.DOTALL)

@@ -1,7 +1,7 @@
 //! Gathers the shovels that have failed, or hold messages back.
 
 use leveret_client::amqp::uri::{Uri, VHOST};
-use leveret_doctor::facts::{Facts, FailedShovel};
+use leveret_doctor::facts::{BlockedShovel, Facts, FailedShovel};
 use leveret_node::Node;
 use leveret_stats::ShovelReport;
 use serde_json::Value;
@@ -15,9 +15,13 @@ pub(super) fn gather(node: &Node, facts: &mut Facts) {
         if shovel.state == "terminated" {
             facts.failed_shovels.push(failed(node, shovel));
         } else if waiting > 0 && !shovel.reason.is_empty() {
-            facts
-                .blocked_shovels
-                .push((shovel.vhost, shovel.name, shovel.reason, waiting));
+            facts.blocked_shovels.push(BlockedShovel {
+                posts: shovel.dest_uri.starts_with("http"),
+                vhost: shovel.vhost,
+                name: shovel.name,
+                reason: shovel.reason,
+                waiting,
+            });
         }
     }
 }

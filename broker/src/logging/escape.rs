@@ -3,16 +3,12 @@
 
 use std::fmt::{self, Write};
 
+use leveret_ctl::format::needs_escape;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
-
-/// Whether a character is a control character, a Unicode line break or a bidirectional override.
-fn needs_escape(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
 
 /// `text` with escapes such as `\n` and `\u{1b}`.
 pub(super) fn escaped(text: &str) -> String {

@@ -74,7 +74,8 @@ impl Server {
                     Box::new(stream.map_err(Error::Unreachable)?)
                 }
             };
-            exchange(stream, request, body, limits.body_bytes_max).await
+            let body_bytes_max = limits.body_bytes_max.unwrap_or_default();
+            exchange(stream, request, body, body_bytes_max).await
         };
         let reply = timeout(limits.response_timeout, reply).await;
         reply.unwrap_or(Err(Error::Timeout))

@@ -55,8 +55,8 @@ pub struct Limits {
     pub connect_timeout: Duration,
     /// Timeout from the TCP connection to the end of the response.
     pub response_timeout: Duration,
-    /// Largest response body in bytes. With 0, the body is not read, and only the status counts.
-    pub body_bytes_max: usize,
+    /// Largest response body in bytes. With `None`, a request ends at the status, and has no body.
+    pub body_bytes_max: Option<usize>,
 }
 
 /// A complete response, with any status.
@@ -190,16 +190,16 @@ impl Server {
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: Request<Full<Bytes>>,
-    body_bytes_max: usize,
+    body_bytes_max: Option<usize>,
 ) -> Result<Response, Error> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let response = async {
         let response = sender.send_request(request).await?;
         let status = response.status().as_u16();
-        if body_bytes_max == 0 {
+        let Some(body_bytes_max) = body_bytes_max else {
             let body = Bytes::new();
             return Ok(Response { status, body });
-        }
+        };
         match Limited::new(response.into_body(), body_bytes_max)
             .collect()
             .await
@@ -232,7 +232,7 @@ mod tests {
     const LIMITS: Limits = Limits {
         connect_timeout: Duration::from_secs(60),
         response_timeout: Duration::from_secs(60),
-        body_bytes_max: 4,
+        body_bytes_max: Some(4),
     };
 
     async fn listen() -> (TcpListener, Server) {

@@ -112,3 +112,25 @@ pub const EVENTS: [&str; 11] = [
     "time", "node", "user", "via", "source", "action", "vhost", "object", "details", "result",
     "reason",
 ];
+
+/// The columns of `quorum_status`.
+pub const QUORUM_MEMBERS: [&str; 6] = [
+    "Node Name",
+    "Raft State",
+    "Log Index",
+    "Commit Index",
+    "Snapshot Index",
+    "Term",
+];
+
+/// The columns of `stream_status`. Only some modes of compatibility have the last.
+pub const STREAM_MEMBERS: [&str; 5] = [
+    "role",
+    "node",
+    "offset",
+    "committed_offset",
+    "committed_chunk_id",
+];
+
+/// The columns of `metadata_store_status`.
+pub const METADATA_MEMBERS: [&str; 4] = ["Node Name", "Raft State", "Membership", "Term"];

@@ -90,16 +90,23 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Escapes control characters as `\ooo`, so that a name cannot break a table or add lines to a
-/// report.
+/// Whether a character is a control character, a Unicode line break or a bidirectional override.
+pub fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes control characters as `\ooo`, and the others of [`needs_escape`] as `\uxxxx`, so that a
+/// name cannot break a table, reverse a row or add lines to a report.
 pub fn escaped(text: &str) -> String {
-    if !text.contains(|c: char| c.is_control()) {
+    if !text.contains(needs_escape) {
         return text.to_owned();
     }
     let mut out = String::with_capacity(text.len() + 8);
     for c in text.chars() {
         if c.is_control() {
             out.push_str(&format!("\\{:03o}", u32::from(c)));
+        } else if needs_escape(c) {
+            out.push_str(&format!("\\u{:04x}", u32::from(c)));
         } else {
             out.push(c);
         }

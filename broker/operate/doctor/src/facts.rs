@@ -102,8 +102,8 @@ pub struct Facts {
     pub paused_queues: BTreeSet<QueueId>,
     /// The shovels that have failed.
     pub failed_shovels: Vec<FailedShovel>,
-    /// The virtual host, name, reason and waiting messages of each shovel that is blocked.
-    pub blocked_shovels: Vec<(String, String, String, u64)>,
+    /// The shovels that keep messages at their source.
+    pub blocked_shovels: Vec<BlockedShovel>,
     /// The nodes that run, and do not answer before they have finished starting.
     pub starting_nodes: Vec<String>,
     /// Where the node that gathered the facts runs.
@@ -168,6 +168,21 @@ pub struct FailedShovel {
     pub absent_node: Option<String>,
     /// The queue of the failed end, if it is one of this cluster.
     pub queue: Option<QueueId>,
+}
+
+/// A shovel whose destination does not take its messages.
+#[derive(Clone, Debug, Default)]
+pub struct BlockedShovel {
+    /// Its virtual host.
+    pub vhost: String,
+    /// Its name.
+    pub name: String,
+    /// Why the messages wait.
+    pub reason: String,
+    /// Their number.
+    pub waiting: u64,
+    /// Its destination is a URL.
+    pub posts: bool,
 }
 
 /// A queue group with its own members.

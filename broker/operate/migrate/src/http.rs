@@ -15,7 +15,7 @@ const LIMITS: Limits = Limits {
     connect_timeout: Duration::from_secs(30),
     // A broker imports the definitions of many queues one by one.
     response_timeout: Duration::from_secs(1800),
-    body_bytes_max: 1 << 30,
+    body_bytes_max: Some(1 << 30),
 };
 
 /// Makes Leveret report its statistics despite `management.disable_stats`.

@@ -153,7 +153,7 @@ pub fn check_initial_sync(node: &Node) -> Result {
 
 /// `metadata_store_status`: the members of the metadata's group, as this node sees them.
 pub fn metadata_status(node: &Node) -> Result {
-    let columns = ["Node Name", "Raft State", "Membership", "Term"];
+    let columns = leveret_ctl::fixed_columns::METADATA_MEMBERS;
     let (admin, overview) = (node.admin(), node.admin().overview());
     let Some(group) = overview
         .groups()

@@ -50,6 +50,7 @@ fn call_as(
         .map_err(|refusal| {
             let code = match refusal.reply_code {
                 ReplyCode::InternalError => exit::TEMPORARY,
+                _ if refusal.text == leveret_stats::plan::OUTDATED => exit::TEMPORARY,
                 _ => exit::DATA_ERROR,
             };
             Failure::new(code, refusal.text)

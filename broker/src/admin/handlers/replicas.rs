@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_ctl::fixed_columns::{QUORUM_MEMBERS as COLUMNS, STREAM_MEMBERS};
 use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{check_membership, grows_only_even};
@@ -61,15 +62,6 @@ pub fn expect_queue(node: &Node, request: &Request) -> Result {
     queue_of(node, request)?;
     Ok(Output::Done.into())
 }
-
-const COLUMNS: [&str; 6] = [
-    "Node Name",
-    "Raft State",
-    "Log Index",
-    "Commit Index",
-    "Snapshot Index",
-    "Term",
-];
 
 /// `quorum_status QUEUE`: this node's row, if it has a replica. The caller merges the rows of all
 /// nodes, and [`complete`] adds the members that did not answer.
@@ -152,13 +144,6 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
     // the message at that offset.
     let commit_indexes = members.iter().filter_map(|row| row.get(3)?.as_u64());
     let commit_index = commit_indexes.max();
-    let columns = [
-        "role",
-        "node",
-        "offset",
-        "committed_offset",
-        "committed_chunk_id",
-    ];
     let width = 4 + usize::from(node.config().compatibility().shows_committed_offset);
     let of_member = |row: Vec<Value>| {
         let [name, state, last_index, ..] = &*row else {
@@ -181,7 +166,7 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
         cells[..width].to_vec()
     };
     rows(
-        &columns[..width],
+        &STREAM_MEMBERS[..width],
         members.into_iter().map(of_member).collect(),
     )
 }

@@ -131,7 +131,7 @@ impl Webhook {
         })
     }
 
-    /// Posts a body, and returns the response's status. The rest of the response is not read.
+    /// Posts a body, and returns the response's status. It ignores the rest of the response.
     ///
     /// # Errors
     /// A certificate file is unusable, or no status has arrived within the timeout.
@@ -144,7 +144,7 @@ impl Webhook {
         let limits = Limits {
             connect_timeout: self.timeout / 2,
             response_timeout: self.timeout,
-            body_bytes_max: 0,
+            body_bytes_max: None,
         };
         let sent = (self.server).send(Method::POST, &self.path_and_query, headers, body, limits);
         let response = tokio::time::timeout(self.timeout, sent).await;

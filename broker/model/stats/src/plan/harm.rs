@@ -97,7 +97,7 @@ impl Harm {
         let is_counted = |(key, amount): (&u64, &u64)| {
             allows_growth || self.counted.get(key).is_some_and(|known| amount <= known)
         };
-        // The action leaves later messages alone. If it would do nothing else, the user decides anew.
+        // The action leaves later messages alone. If it would do nothing else, the user must decide.
         let is_selected = |(queue, selection): (&QueueId, &Selection)| {
             let known = self.selected.get(queue);
             known

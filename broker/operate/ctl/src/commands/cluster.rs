@@ -5,7 +5,7 @@ use super::description::{ANY, Command, command};
 use crate::args::{flag, integer, text};
 use crate::dry_run::DRY_RUN;
 use crate::tools::Tool::{Ctl, Diagnostics, Queues, Streams, Upgrade};
-use crate::{columns, validate};
+use crate::{columns, fixed_columns, validate};
 
 pub(super) const NODE: &[Command] = &[
     command("await_startup")
@@ -143,7 +143,8 @@ pub(super) const CLUSTER: &[Command] = &[
         .about("Displays the members of the metadata's Raft group")
         .tools(&[Diagnostics])
         .properties(&[Monitoring, PrettyTable])
-        .banner("Status of the metadata store on node {node} ..."),
+        .banner("Status of the metadata store on node {node} ...")
+        .fixed_columns(&fixed_columns::METADATA_MEMBERS),
     command("set_cluster_name")
         .about("Sets the name of the cluster")
         .usage("<name>")

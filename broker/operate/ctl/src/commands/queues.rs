@@ -133,6 +133,7 @@ pub(super) const QUEUES: &[Command] = &[
         .tools(&[Diagnostics, Queues])
         .properties(&[Monitoring, OfVhost, ClusterWide, PrettyTable])
         .banner("Status of quorum queue {0} on node {node} ...")
+        .fixed_columns(&fixed_columns::QUORUM_MEMBERS)
         .examples(&["orders"]),
     command("stream_status")
         .about("Displays a stream's replicas and last offset, or its stored offsets")
@@ -141,7 +142,8 @@ pub(super) const QUEUES: &[Command] = &[
         .args(1, 1)
         .tools(&[Diagnostics, Queues, Streams])
         .properties(&[Monitoring, OfVhost, PrettyTable])
-        .banner("Status of stream {0} on node {node} ..."),
+        .banner("Status of stream {0} on node {node} ...")
+        .fixed_columns(&fixed_columns::STREAM_MEMBERS),
 ];
 
 /// Selects all columns.

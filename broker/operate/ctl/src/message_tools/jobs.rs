@@ -84,6 +84,9 @@ impl Tool<'_> {
             self.print(&(outcome(&job) + "\n"))?;
         }
         match job["state"].as_str() {
+            Some("failed") if job["outdated"] == true => {
+                Err(Failure::new(exit::TEMPORARY, plain(&job["error"])))
+            }
             Some("failed") => Err(Failure::new(exit::UNAVAILABLE, plain(&job["error"]))),
             Some("cancelled") => Err(Failure::plain(CANCELLED, "The job was cancelled.")),
             _ => Ok(()),

@@ -226,7 +226,7 @@ impl HttpTarget {
         let limits = Limits {
             connect_timeout: limit.min(CONNECT_TIMEOUT),
             response_timeout: limit,
-            body_bytes_max: REPLY_BYTES_MAX,
+            body_bytes_max: Some(REPLY_BYTES_MAX),
         };
         let malformed = |why: &str| NoReply::Malformed(format!("{}: {why}", self.address()));
         let body = serde_json::to_vec(request).map_err(|e| NoReply::Malformed(e.to_string()))?;

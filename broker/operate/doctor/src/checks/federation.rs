@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::causes::Suspect;
 use crate::diagnosis::Severity::Warning;
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Connection, Facts, FailedLink, Scope};
+use crate::facts::{BlockedShovel, Connection, Facts, FailedLink, Scope};
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
@@ -73,7 +73,22 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
         .suspecting(lacks_queue.then_some(Suspect::Any(Kind::QueuesUnavailable)));
         add(vhost, finding);
     }
-    for (vhost, name, reason, waiting) in &facts.blocked_shovels {
+    for shovel in &facts.blocked_shovels {
+        let BlockedShovel {
+            vhost,
+            name,
+            reason,
+            waiting,
+            posts,
+        } = shovel;
+        let advice = if *posts {
+            "Check the server at the shovel's URL. The messages move by themselves once it answers \
+             with a status from 200 to 299."
+        } else {
+            "Remove the cause at the destination; the messages then move by themselves. If the \
+             bindings are meant as a filter, set the shovel's dest-unroutable to drop, which \
+             discards the messages that match none."
+        };
         let predicate = format!("keeps {} at its source", counted(*waiting, "message"));
         let finding = Finding::new(
             Kind::ShovelBlocked,
@@ -82,12 +97,7 @@ pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Fin
             &predicate,
         )
         .because(format!("Cause: {}.", quoted(reason)))
-        .fix(
-            "Remove the cause at the destination; the messages then move by themselves. If the \
-                 bindings are meant as a filter, set the shovel's dest-unroutable to drop, which \
-                 discards the messages that match none.",
-            ctl("shovel_status", None, &[]),
-        );
+        .fix(advice, ctl("shovel_status", None, &[]));
         add(vhost, finding.weighing(*waiting));
     }
 }
@@ -97,7 +107,7 @@ pub(super) fn is_of_blocked_shovel(facts: &Facts, client: &Connection) -> bool {
     let name = client.client_name.as_deref();
     let name = name.and_then(|name| name.strip_prefix("Shovel "));
     let mut blocked = facts.blocked_shovels.iter();
-    name.is_some_and(|name| blocked.any(|shovel| shovel.1 == name))
+    name.is_some_and(|name| blocked.any(|shovel| shovel.name == name))
 }
 
 #[cfg(test)]

@@ -15,20 +15,22 @@ const KINDS = ["queue", "exchange", "address"];
 /** The parameters that have a field. */
 const OWNED = ["ack-mode", "src-delete-after", ...Object.keys(SIDES).flatMap((side) => ["uri", ...KINDS, "exchange-key"].map((part) => `${side}-${part}`))];
 
+const isUrl = (uri) => /^https?:\/\//i.test(String(uri).trim());
+
 /** The fields of one end: `src` or `dest`. */
-function end(side, isNew) {
+function end(side) {
   const title = SIDES[side];
   return [
     { name: `${side}-uri`, label: `${title} URI`, hint: "amqp://user:password@host/vhost; empty: this virtual host" },
-    { name: `${side}-kind`, label: `${title} type`, type: "select", options: ["queue", "exchange"] },
-    { name: `${side}-name`, label: title, required: isNew || side === "src" },
+    { name: `${side}-kind`, label: `${title} type`, type: "select", options: ["queue", "exchange", ...side === "dest" ? ["URL"] : []] },
+    { name: `${side}-name`, label: title, required: side === "src" },
     { name: `${side}-key`, label: `${title} routing key`, hint: "Only for an exchange" },
   ];
 }
 
-const fields = (isNew) => [
-  ...end("src", isNew),
-  ...end("dest", isNew),
+const fields = () => [
+  ...end("src"),
+  ...end("dest"),
   ACK_FIELD,
   { name: "after", label: "Ends", type: "select", options: [["never", "never"], ["queue-length", "after moving the current backlog"]] },
   { name: "more", label: "Other settings", type: "json", hint: "JSON, or one key = value per line: src-prefetch-count, reconnect-delay, …" },
@@ -39,7 +41,7 @@ function toValues({ value }) {
   const more = Object.fromEntries(Object.entries(value).filter(([key]) => !OWNED.includes(key)));
   const values = { more, ack: value["ack-mode"] ?? "on-confirm", after: String(value["src-delete-after"] ?? "never") };
   for (const side of Object.keys(SIDES)) {
-    const kind = KINDS.find((candidate) => `${side}-${candidate}` in value) ?? "queue";
+    const kind = KINDS.find((candidate) => `${side}-${candidate}` in value) ?? (isUrl(value[`${side}-uri`]) ? "URL" : "queue");
     Object.assign(values, {
       [`${side}-uri`]: masked(value[`${side}-uri`]), [`${side}-kind`]: kind,
       [`${side}-name`]: value[`${side}-${kind}`] ?? "", [`${side}-key`]: value[`${side}-exchange-key`] ?? "",
@@ -60,6 +62,8 @@ function parameters(vhost, values, stored) {
     const [uri, kind, name, key] = ["uri", "kind", "name", "key"].map((part) => values[`${side}-${part}`]);
     out[`${side}-uri`] = uri.trim() ? unmasked(uri, out[`${side}-uri`]) : `amqp:///${encodeURIComponent(vhost)}`;
     if (!["kind", "name", "key"].some((part) => isChanged(`${side}-${part}`))) continue;
+    if (kind === "URL" && (name || !isUrl(uri))) throw new Error(`${title} type URL: put an http or https URL into ${title} URI, and leave ${title} empty. Nothing was saved.`);
+    if (!stored && !name && !isUrl(uri)) throw new Error(`${title}: name a queue or an exchange. Nothing was saved.`);
     if (key && kind !== "exchange") throw new Error(`${title} routing key: only an exchange takes one. Nothing was saved.`);
     for (const part of [...KINDS, "exchange-key"]) delete out[`${side}-${part}`];
     if (name || kind === "exchange") out[`${side}-${kind}`] = name;
@@ -94,7 +98,7 @@ async function add({ vhost, name, ...values }) {
 
 function editor(shovel, shared, close) {
   return editForm({
-    ...shared, verb: "Save shovel", fields: fields(false), where: () => parameterPath(shovel), toValues,
+    ...shared, verb: "Save shovel", fields: fields(), where: () => parameterPath(shovel), toValues,
     submit: async (values, { stored, put }) => {
       const value = parameters(shovel.vhost, values, stored);
       if (!await save(shovel, value, put)) return CANCELLED;
@@ -136,7 +140,7 @@ async function listShovels() {
 
 export function shovels() {
   const table = editableTable("shovels", editor);
-  const adding = form({ title: "Add a shovel", verb: "Add shovel", submit: add, fields: [vhostField(), { name: "name", label: "Name", required: true }, ...fields(true)] });
+  const adding = form({ title: "Add a shovel", verb: "Add shovel", submit: add, fields: [vhostField(), { name: "name", label: "Name", required: true }, ...fields()] });
   const one = (s) => `shovels/vhost/${path(s.vhost, s.name)}`;
   const restart = async (s) => {
     await attempt(() => del(`${one(s)}/restart`), `The shovel ${s.name} is restarting.`);

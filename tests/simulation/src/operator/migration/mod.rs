@@ -254,7 +254,7 @@ impl Migration {
         let limits = Limits {
             connect_timeout: Duration::from_secs(2),
             response_timeout: Duration::from_secs(20),
-            body_bytes_max: 1 << 20,
+            body_bytes_max: Some(1 << 20),
         };
         let path = format!("/api/{kind}/{VHOST}?columns=name,source");
         match server.send(method, &path, &[], "".into(), limits).await {

@@ -11,7 +11,7 @@ use serde_json::Value;
 const LIMITS: Limits = Limits {
     connect_timeout: Duration::from_secs(3),
     response_timeout: Duration::from_secs(10),
-    body_bytes_max: 4 << 20,
+    body_bytes_max: Some(4 << 20),
 };
 /// The characters of a response that an error quotes.
 const QUOTED_CHARS_MAX: usize = 200;
