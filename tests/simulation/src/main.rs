@@ -17,6 +17,7 @@ mod run;
 mod runner;
 mod table;
 mod trace;
+mod web_server;
 mod workload;
 mod world;
 

@@ -97,6 +97,7 @@ names! {
     OnlyDisconnected = "the consumer of a temporary queue is cancelled instead of disconnected",
     OnlyStuckDropped = "a dead letter is dropped although its target would take it",
     Order = "messages are out of order",
+    PlanHolds = "a request removes a message that has arrived after its plan",
     Prefetch = "a consumer gets more than its prefetch count",
     PublisherSequence = "a publisher's sequence is wrong",
     Purge = "a message is purged without a request",
@@ -130,6 +131,7 @@ names! {
     TransactionWhole = "a transaction is applied in part",
     UnackedKept = "an unacknowledged message is lost or stuck",
     VoteKept = "a node forgets its vote",
+    WebhookGetsAll = "a shovel never posts a confirmed message",
 }
 
 names! {

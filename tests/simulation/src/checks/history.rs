@@ -256,6 +256,8 @@ pub(crate) struct History {
     pub(crate) policy_changes: Vec<PolicyChange>,
     /// The requests to purge a queue or to delete chosen messages.
     pub(crate) purges: Vec<Period>,
+    /// When the plan of such a request was made, by the request's index.
+    pub(crate) plans: std::collections::BTreeMap<usize, std::ops::RangeInclusive<u64>>,
     /// The `basic.get`s that found no message, from request to reply, in the order of the replies.
     pub(crate) empty_gets: Vec<Period>,
     /// The requests to delete a queue.

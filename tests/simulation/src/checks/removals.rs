@@ -16,7 +16,8 @@
 //! - The drop of a stuck letter, if it had overflowed, and such letters were over the limit of a
 //!   `drop-head` queue that does not say `at-least-once`.
 //! - An ack or a reject, if a client sent it, and not in a refused transaction.
-//! - A purge, if a request was in flight and no consumer held the message.
+//! - A purge, if a request was in flight, no consumer held the message, and it is older than the
+//!   request's plan.
 //! - A queue's deletion, if a request was in flight, or the queue had no consumer for its
 //!   `x-expires` or its auto-delete.
 
@@ -82,7 +83,7 @@ impl Checker<'_> {
                     Reason::Acknowledged | Reason::Moved => self.judge_ack(id, copy, removal),
                     Reason::Deleted => self.judge_delete(copy, removal),
                     Reason::Purged if removal.is_repeat => Ok(()),
-                    Reason::Purged => self.judge_purge(removal),
+                    Reason::Purged => self.judge_purge(copy, removal),
                     // `loss` accepts that only where a fault has destroyed data.
                     Reason::Damaged => Ok(()),
                     _ => Check::RemovalOfReady.judge(copy.discard.is_some()),
@@ -157,10 +158,23 @@ impl Checker<'_> {
             })
     }
 
-    fn judge_purge(&self, removal: &Removal) -> Judged {
+    fn judge_purge(&self, copy: &MessageCopy, removal: &Removal) -> Judged {
         let is_open =
             |it: &Period| it.stage == removal.stage && it.overlaps(removal.at_ms, removal.at_ms);
-        Check::Purge.judge(self.history.purges.iter().any(is_open))?;
+        let requests = self.history.purges.iter().enumerate();
+        let plans = requests.filter(|(_, request)| is_open(request));
+        let plans = Vec::from_iter(plans.map(|(index, _)| self.history.plans.get(&index)));
+        Check::Purge.judge(!plans.is_empty())?;
+        if let Some(plans) = plans.into_iter().collect::<Option<Vec<_>>>() {
+            // A new leader may reuse the numbers of the uncommitted messages that a plan has counted.
+            let mut takeovers = self.ledger.takeovers.iter();
+            let is_renumbered = takeovers.any(|(stage, at_ms)| {
+                let is_after_plan = plans.iter().any(|plan| at_ms >= plan.start());
+                *stage == removal.stage && is_after_plan && *at_ms <= copy.admitted_ms
+            });
+            let is_planned = plans.iter().any(|plan| copy.admitted_ms <= *plan.end());
+            Check::PlanHolds.judge(is_planned || is_renumbered)?;
+        }
         Check::RemovalOfReady.judge(removal.state != Some(State::Unacked))
     }
 

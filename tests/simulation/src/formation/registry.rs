@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use leveret_host::net::{TcpListener, TcpStream};
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncWriteExt, BufReader};
 
 use crate::host::new_process;
 use crate::kernel::{now_ms, sleep};
 use crate::random::Random;
 use crate::world::{NodeIndex, OUTSIDE};
-use crate::{network, trace};
+use crate::{network, trace, web_server};
 
 pub(super) const TTL_S: u64 = 3;
 const PORT: u16 = 8500;
@@ -51,14 +51,8 @@ impl Registry {
 
     async fn serve(self: Rc<Self>, stream: TcpStream, mut random: Random) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
-        let mut head = String::new();
-        while stream.read_line(&mut head).await? > "\r\n".len() {}
-        let length = head
-            .lines()
-            .find_map(|l| l.strip_prefix("content-length: "));
-        let mut body = vec![0; length.map_or(0, |text| text.parse().expect("a length"))];
-        stream.read_exact(&mut body).await?;
-        if self.is_down.get() || !head.ends_with("\r\n\r\n") {
+        let (head, body) = web_server::read_request(&mut stream).await?;
+        if self.is_down.get() {
             return Ok(());
         }
         if self.is_flaky.get() {

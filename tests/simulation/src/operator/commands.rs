@@ -79,6 +79,17 @@ pub(crate) async fn ctl(world: &World, node: NodeIndex, words: &[&str]) -> Resul
     }
 }
 
+/// The token of a command's dry run.
+pub(crate) async fn plan_of(
+    world: &World,
+    node: NodeIndex,
+    words: &[&str],
+) -> Result<String, String> {
+    let text = ctl(world, node, &[&["dry_run"], words].concat()).await?;
+    let (_, token) = text.rsplit_once("--plan ").expect("a token");
+    Ok(token.trim_end().to_owned())
+}
+
 /// The JSON of a check, whether it passes or fails. It is null without an answer.
 pub(super) async fn report(world: &World, node: NodeIndex, words: &[&str]) -> Value {
     let reply = send(world, node, parse(words), TIMEOUT).await;

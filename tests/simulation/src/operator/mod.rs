@@ -25,7 +25,7 @@ use crate::world::{DisturbanceKind, HTTP_IP, NodeIndex, Plan, Role, World};
 use crate::{logs, trace};
 use archive::Archive;
 pub(crate) use backup::run_tool;
-pub(crate) use commands::{check_mirrors, ctl, message_tool, message_tool_with};
+pub(crate) use commands::{check_mirrors, ctl, message_tool, message_tool_with, plan_of};
 use migration::Migration;
 pub(crate) use next_step::restart_if_safe;
 

@@ -70,7 +70,8 @@ impl Table {
             }
         }
         for (name, census) in &mut cells {
-            if name.ends_with(State::Shovel.name()) {
+            let mut states = State::ALL.iter();
+            if states.any(|state| state.has_shovel() && name.ends_with(state.name())) {
                 let Counts {
                     ready,
                     unacked,
@@ -87,6 +88,18 @@ impl Table {
             census.messages.sort();
         }
         cells
+    }
+
+    /// Waits until the shovels to a URL hold their messages again after the handover.
+    pub(super) async fn await_webhooks(&self) {
+        let columns = ["name", "messages_ready", "-p"];
+        for vhost in VHOSTS {
+            let words = [&["list_queues"], &columns[..], &[vhost]].concat();
+            let waits = |line: &str| line.contains(".webhook\t") && !line.ends_with("\t0");
+            while self.ctl(&words).await.lines().any(waits) {
+                self.world.sleep(200).await;
+            }
+        }
     }
 
     /// The messages of a queue, each with the name of its cell.

@@ -104,6 +104,12 @@ impl Run {
         runs
     }
 
+    /// Whether the run has [`State::Webhook`]. That needs a finalized upgrade, and a shovel that does
+    /// not change its node during the operation.
+    fn has_webhooks(self) -> bool {
+        self.handover == Handover::None || !self.is_cluster && self.handover != Handover::Finalize
+    }
+
     /// Whether the clients stay connected through the handover.
     fn keeps_connections(self) -> bool {
         match self.handover {
@@ -155,6 +161,7 @@ pub(crate) fn start(seed: u64, selection: Option<&str>, random: Random) {
     let run = Run::all()[((seed + runs() - 1) % runs()) as usize];
     let cells = Vec::from_iter(Cell::all().filter(|cell| {
         (cell.state == State::Unavailable) == run.lacks_node
+            && (cell.state != State::Webhook || run.has_webhooks())
             && selection.is_none_or(|selection| cell.is_in(selection))
     }));
     if cells.is_empty() {
@@ -187,6 +194,7 @@ pub(crate) fn start(seed: u64, selection: Option<&str>, random: Random) {
 
 impl Table {
     async fn check(self: Rc<Self>) {
+        crate::web_server::start(&self.world, async |_| Some(503));
         self.set_up().await;
         let clients = self.cells.iter().map(|&cell| CellClient::new(&self, cell));
         let clients = Vec::from_iter(clients);
@@ -202,6 +210,7 @@ impl Table {
             clients.iter().for_each(CellClient::note_handover);
         };
         self.during_states(racing, hand_over).await;
+        self.await_webhooks().await;
         let (last, first): (Vec<_>, Vec<_>) =
             (rows.into_iter()).partition(|row| row[0].cell.operation.is_node_wide());
         // A move hands every queue of its group over, so it waits for the other operations.

@@ -13,6 +13,8 @@ pub(super) const NUMBERS: [u8; 2] = [1, 2];
 pub(super) const PUSHERS: [u8; 2] = [3, 4];
 /// The number of a message that the operation publishes or imports.
 pub(super) const PROBE: u8 = 9;
+/// The number of the message that is published before the plan of a purge.
+pub(super) const PLANNED: u8 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Place {
@@ -182,6 +184,13 @@ pub(super) fn outcomes(run: Run, cell: Cell, has_changed_leader: bool) -> Vec<Ou
             }
         }
     }
+    // A later alarm moves a shovel to another node, which gives its messages back for a moment.
+    if cell.state == State::Webhook && run.is_cluster {
+        for mut queue in queues.clone() {
+            queue.shift(&[Place::Unacked], Place::Ready);
+            queues.push(queue);
+        }
+    }
     let mut outcomes = Vec::new();
     for outcome in queues.into_iter().map(Queue::outcome) {
         if !outcomes.contains(&outcome) {
@@ -245,7 +254,7 @@ impl Queue {
         };
         let place = match state {
             State::Ready | State::Pending | State::Job | State::Shovel => Place::Ready,
-            State::Unacked | State::OpenAck => Place::Unacked,
+            State::Unacked | State::Webhook | State::OpenAck => Place::Unacked,
             State::Delayed => Place::Delayed,
             State::Retrying => Place::Retrying,
             State::Due => {
@@ -308,7 +317,7 @@ impl Queue {
     }
 
     fn has_consumer(&self) -> bool {
-        matches!(self.state, State::Unacked | State::Shovel) && self.life == Life::Alive
+        (self.state == State::Unacked || self.state.has_shovel()) && self.life == Life::Alive
     }
 
     fn hand_over(&mut self, run: Run) {
@@ -461,6 +470,18 @@ impl Queue {
                     0
                 };
                 self.reply = Reply::Count(due + self.remove(&[Ready, Retrying, Delayed, Reserved]));
+            }
+            Operation::PlannedPurge if self.is_delay_queue => _ = self.remove(&waiting),
+            Operation::PlannedPurge => {
+                // The shovel would race the purge for further messages.
+                if self.state != State::Shovel {
+                    self.admit(PLANNED);
+                    self.admit(PROBE);
+                }
+                let is_planned = |message: &Message| {
+                    message.number != PROBE && [Ready, Retrying, Reserved].contains(&message.place)
+                };
+                self.messages.retain(|message| !is_planned(message));
             }
             Operation::DeleteIfEmpty | Operation::DeleteIfUnused if self.is_delay_queue => {}
             Operation::DeleteIfEmpty
@@ -651,6 +672,9 @@ impl Queue {
         }
         self.drop_head();
         self.forward();
+        if self.state == State::Webhook {
+            self.shift(&[Place::Unacked], Place::Ready);
+        }
         let stuck = self.count(&[Place::Stuck]);
         // An ended queue goes with its last dead letter, and takes its other messages along.
         if self.life == Life::Ended && stuck == 0 {

@@ -10,10 +10,11 @@ use leveret_amqp_codec::method::{
 use leveret_client::amqp::{Client, Closed};
 use serde_json::{Value, json};
 
-use super::client::{CellClient, confirm, persistent, publish, short};
-use super::model::{PROBE, Reply};
+use super::client::{CellClient, ENTRY, confirm, persistent, publish, short};
+use super::model::{PLANNED, PROBE, Reply};
 use super::rows::{Operation, State};
 use super::{Table, VHOSTS};
+use crate::operator::{ctl, plan_of};
 
 fn count(value: &Value) -> usize {
     value.as_u64().expect("a count") as usize
@@ -92,6 +93,7 @@ impl CellClient<'_> {
                 Ok(Reply::Done)
             }
             Operation::Pause => self.tool("pause", Value::Null).await.map(|_| Reply::Done),
+            Operation::PlannedPurge => self.purge_by_plan().await,
             Operation::Read => self.read().await,
             Operation::Replay if cell.state.is_in_delay_queue() => {
                 self.run_job(json!({"action": "replay"})).await
@@ -198,6 +200,31 @@ impl CellClient<'_> {
             Method::QueueDeleteOk(deleted) => Reply::Count(deleted.message_count as usize),
             _ => Reply::Done,
         })
+    }
+
+    async fn purge_by_plan(&self) -> Result<Reply, String> {
+        let cell = self.cell;
+        let arrive = async |number| -> Result<(), Closed> {
+            if cell.state.is_in_delay_queue() || cell.state == State::Shovel {
+                return Ok(());
+            }
+            let mut client = self.table.connect_with_confirms(cell.vhost()).await?;
+            publish(
+                &mut client,
+                &cell.queue(),
+                &persistent(),
+                &self.body(number),
+            );
+            confirm(&mut client, 1).await?;
+            client.close().await
+        };
+        let words = ["purge_queue", "-p", cell.vhost(), &cell.queue()];
+        self.require("publish", arrive(PLANNED).await);
+        let token = plan_of(&self.table.world, ENTRY, &words).await?;
+        self.require("publish", arrive(PROBE).await);
+        let words = [&words[..], &["--plan", &token]].concat();
+        let purged = ctl(&self.table.world, ENTRY, &words).await;
+        purged.map(|_| Reply::Done)
     }
 
     async fn read(&self) -> Result<Reply, String> {

@@ -48,6 +48,8 @@ list! {
     Unavailable = "stuck-unavailable",
     /// A shovel has the messages, and its destination has no binding for them.
     Shovel = "shovel",
+    /// A shovel has the messages, and the server at its URL fails.
+    Webhook = "webhook",
     /// A move job has reserved the messages.
     Job = "job",
     /// An open transaction has published the messages. It commits after the operation.
@@ -64,6 +66,8 @@ list! {
     /// A state in flight meets the handover itself.
     Nothing = "nothing",
     Purge = "purge",
+    /// A purge with the token of a plan. One message arrives before the plan, and one after it.
+    PlannedPurge = "planned-purge",
     Delete = "delete",
     DeleteIfEmpty = "delete-if-empty",
     DeleteIfUnused = "delete-if-unused",
@@ -138,6 +142,7 @@ impl State {
             | State::Retrying
             | State::Pending
             | State::Shovel
+            | State::Webhook
             | State::Job
             | State::OpenPublish
             | State::OpenAck
@@ -147,6 +152,10 @@ impl State {
 
     pub(super) fn is_in_delay_queue(self) -> bool {
         matches!(self, State::Delayed | State::Due)
+    }
+
+    pub(super) fn has_shovel(self) -> bool {
+        matches!(self, State::Shovel | State::Webhook)
     }
 
     /// Whether the state ends by itself. It then begins a moment before the operation, and races it.
@@ -193,6 +202,7 @@ impl Operation {
             Operation::Replicas => json!({"ha-mode": "exactly", "ha-params": 2}),
             Operation::Nothing
             | Operation::Purge
+            | Operation::PlannedPurge
             | Operation::Delete
             | Operation::DeleteIfEmpty
             | Operation::DeleteIfUnused

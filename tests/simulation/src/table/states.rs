@@ -145,12 +145,18 @@ impl CellClient<'_> {
                     });
                 }
             }
-            State::Shovel => {
-                let shovel = json!({
-                    "src-uri": format!("amqp:///{}", cell.vhost()), "src-queue": cell.queue(),
-                    "dest-uri": format!("amqp:///{}", cell.vhost()), "dest-exchange": "amq.direct",
+            State::Shovel | State::Webhook => {
+                let here = format!("amqp:///{}", cell.vhost());
+                let mut shovel = json!({
+                    "src-uri": here, "src-queue": cell.queue(),
                     "src-predeclared": true, "src-prefetch-count": NUMBERS.len(), "reconnect-delay": 1,
                 });
+                if cell.state == State::Webhook {
+                    shovel["dest-uri"] = crate::web_server::url().into();
+                } else {
+                    shovel["dest-uri"] = here.into();
+                    shovel["dest-exchange"] = "amq.direct".into();
+                }
                 let name = cell.to_string();
                 let shovel = shovel.to_string();
                 let words = [
@@ -385,7 +391,7 @@ impl CellClient<'_> {
         if cell.operation == Operation::Pause && !cell.state.is_in_delay_queue() {
             self.require("resume", self.tool("resume", json!(null)).await);
         }
-        if cell.state == State::Shovel {
+        if cell.state.has_shovel() {
             let name = cell.to_string();
             let words = ["clear_parameter", "-p", cell.vhost(), "shovel", &name];
             table.ctl(&words).await;

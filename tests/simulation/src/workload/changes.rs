@@ -46,6 +46,9 @@ async fn change(cx: &Context, id: QueueIndex) -> Result<()> {
         declare::set_policy(cx, id, policy as usize).await
     } else if !queue.is_stream() && cx.uses(Feature::Purges, 10) {
         purge(cx, id).await
+    } else if !queue.is_stream() && cx.uses(Feature::Plans, 6) {
+        super::plans::purge(cx, id).await;
+        Ok(())
     } else {
         Ok(())
     }

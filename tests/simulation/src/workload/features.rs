@@ -28,6 +28,7 @@ features! {
     AutoAck = "automatic acks",
     AutoDelete = "auto-delete queues",
     Backlogs = "backlogs",
+    BacklogShovels = "shovels that end after a backlog",
     Bcc = "routing keys in BCC",
     BriefConsumers = "brief consumers",
     CallView = "view of calls",
@@ -80,6 +81,7 @@ features! {
     MqttSettings = "changing MQTT settings",
     NoConfirms = "publishes without confirms",
     NonDurableQueues = "non-durable queues",
+    Plans = "requests with the token of a plan",
     Policies = "policies",
     PolicyChanges = "policy changes",
     Priorities = "priorities",
@@ -110,6 +112,7 @@ features! {
     Transfers = "transfers between accounts",
     TransientMessages = "transient messages",
     Ttl = "queue TTL",
+    Webhooks = "shovels to a URL",
     Workers = "transactional workers",
 }
 

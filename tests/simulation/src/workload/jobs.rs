@@ -72,10 +72,25 @@ pub(super) async fn search_and_delete(cx: &Context, id: QueueIndex) {
         let _ = message_tool(&cx.world, cx.any_node(), (VHOST, &name), operation, query).await;
     }
     if !queue.is_stream() && cx.uses(Feature::MessageDeletes, 8) {
+        let filter = json!({"newer_than_ms": cx.skewed(10, 10_000)});
+        let mut order = json!({"action": "delete", "limit": cx.between(1, 9), "filter": filter});
+        let mut planned_ms = None;
+        if cx.uses(Feature::Plans, 2) {
+            let asked_ms = cx.now();
+            order["dry_run"] = true.into();
+            let Some(mut plan) = run_job(cx, &name, order.clone()).await else {
+                return;
+            };
+            order["dry_run"] = false.into();
+            order["plan"] = plan["plan"].take();
+            planned_ms = order["plan"].is_string().then(|| asked_ms..=cx.now());
+            cx.world.sleep(cx.skewed(1, 500)).await;
+        }
         let period = Period::open(&mut cx.history().purges, stage, cx.now());
         cx.history().reserved.insert(id);
-        let filter = json!({"newer_than_ms": cx.skewed(10, 10_000)});
-        let order = json!({"action": "delete", "limit": cx.between(1, 9), "filter": filter});
+        cx.history()
+            .plans
+            .extend(planned_ms.map(|time| (period, time)));
         let job = run_job(cx, &name, order).await;
         if job.is_some_and(|job| has_finished(&job)) {
             cx.history().purges[period].until_ms = cx.now();

@@ -97,7 +97,9 @@ pub(super) async fn delete(cx: Context) {
         cx.world.sleep(cx.between(1, cx.longest_pause_ms())).await;
         let id = cx.between(0, topology.queues.len() as u64 - 1) as usize;
         let route = topology.locate(id).0;
-        if topology.queues[id].is_deleted {
+        if topology.queues[id].is_deleted && cx.uses(Feature::Plans, 4) {
+            super::plans::delete(&cx, id).await;
+        } else if topology.queues[id].is_deleted {
             let result = delete_queue(&cx, id).await;
             cx.recover(route, result).await;
         } else if topology.routes[route].entry == Entry::Federated

@@ -23,6 +23,7 @@ mod methods;
 mod moves;
 mod mqtt;
 mod mqtt_link;
+mod plans;
 mod publisher;
 mod recent;
 mod recovery;
@@ -32,6 +33,7 @@ mod stomp;
 mod stream_protocol;
 pub(crate) mod topology;
 mod transfers;
+mod webhooks;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +85,7 @@ pub(crate) struct Workload {
     transfers: transfers::Transfers,
     made_durable: made_durable::MadeDurable,
     stream_clients: stream_protocol::StreamClients,
+    webhooks: webhooks::Webhooks,
     /// The queues that must be gone at the end, each with the storage that its deletion relies on.
     temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
     /// When each route was last declared. A route is missing while a client declares it again.
@@ -133,6 +136,7 @@ impl Workload {
             transfers: Default::default(),
             made_durable: Default::default(),
             stream_clients: Default::default(),
+            webhooks: Default::default(),
             device: Device::new(has_mqtt_settings),
             temporary_queues: RefCell::default(),
         })
@@ -248,6 +252,9 @@ impl Workload {
         }
         if cx.uses(Feature::DurableRedeclares, 2) {
             clients.push(world.spawn(made_durable::run(cx.clone())));
+        }
+        if cx.uses(Feature::Webhooks, 2) {
+            clients.push(world.spawn(webhooks::run(cx.clone())));
         }
         if cx.uses(Feature::RecentHistory, 2) {
             clients.push(world.spawn(recent::run(cx.clone())));

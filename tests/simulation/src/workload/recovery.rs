@@ -45,6 +45,7 @@ pub(super) async fn verify(cx: &Context) {
     cx.workload.metadata.verify(cx).await;
     cx.workload.transfers.verify(cx).await;
     super::made_durable::verify(cx).await;
+    super::webhooks::verify(cx).await;
     cx.workload.mqtt.verify(cx).await;
     cx.workload.device.verify(cx).await;
     super::stream_protocol::verify(cx).await;

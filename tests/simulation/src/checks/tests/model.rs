@@ -442,6 +442,18 @@ fn purge_needs_a_request_in_flight() {
     run.passes();
 }
 
+#[test]
+fn purge_with_a_plan_takes_no_later_message() {
+    let mut run = Run::filled(&[], 1, Rules::default());
+    run.history.purges.push(period(Stage::Queue(0), 0, 20));
+    run.leave(11, 0, Reason::Purged);
+    run.ledger.copies[0].admitted_ms = 5;
+    run.history.plans.insert(0, 3..=4);
+    run.fails("after its plan");
+    run.history.plans.insert(0, 3..=5);
+    run.passes();
+}
+
 /// Simulation seed 1025566.
 #[test]
 fn retry_of_a_link_can_be_unroutable_after_its_refused_copy_was_dead_lettered() {
