@@ -187,6 +187,16 @@ pub(super) fn outcomes(run: Run, cell: Cell, has_changed_leader: bool) -> Vec<Ou
     // A later alarm moves a shovel to another node, which gives its messages back for a moment.
     if cell.state == State::Webhook && run.is_cluster {
         for mut queue in queues.clone() {
+            // Its new consumer can get the probe before the others are back.
+            let mut overlapping = queue.clone();
+            for message in &mut overlapping.messages {
+                message.place = match message.place {
+                    Place::Ready => Place::Unacked,
+                    Place::Unacked => Place::Ready,
+                    other => other,
+                };
+            }
+            queues.push(overlapping);
             queue.shift(&[Place::Unacked], Place::Ready);
             queues.push(queue);
         }
