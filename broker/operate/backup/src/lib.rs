@@ -30,4 +30,5 @@ mod tool;
 pub use protocol::VERBS;
 pub use schedule::{Schedule, last_backup_ms};
 pub use service::handle;
+pub use tool::definitions::read_definitions;
 pub use tool::{commands, run, run_through};
