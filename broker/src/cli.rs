@@ -340,7 +340,7 @@ fn run(
     port: Option<u16>,
     ephemeral: Option<&Ephemeral>,
 ) -> Result<ExitCode, String> {
-    crate::server::end_first_process_on_signals()?;
+    crate::server::handle_early_signals()?;
     let (file, overrides) = (config.map(Path::to_owned), overrides.to_vec());
     let read = move || -> Result<_, String> {
         let mut loaded = load(file.as_deref(), &overrides)?;

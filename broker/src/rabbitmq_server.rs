@@ -47,7 +47,7 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
             }
         }
     }
-    crate::server::end_first_process_on_signals()?;
+    crate::server::handle_early_signals()?;
     let is_child = std::env::var_os(DETACHED_VARIABLE).is_some();
     let environment = Environment::read()?;
     let (mut config, plugins) = configure(&environment, detached || is_child, Files::Create)?;

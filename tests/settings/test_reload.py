@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import os
 import re
 import signal
 import socket
@@ -20,7 +21,7 @@ from harness.logins import code, listens, service_settings, web_service
 from harness.management import Api
 from harness.mqtt_wire import MqttWire
 from harness.servers import free_port
-from wire import DEADLINE_S, PROTOCOL_HEADER, Wire
+from wire import DEADLINE_S, PROTOCOL_HEADER, Refused, Wire
 
 pytestmark = pytest.mark.leveret_only
 
@@ -85,6 +86,38 @@ def test_result_names_each_changed_key_and_no_value(reloadable):
     assert "heartbeat" not in again and "a-secret" not in again + reloadable.log()
     result = reloadable.reload({})
     assert (result["applied"], result["need_restart"]) == (["heartbeat"], [])
+
+
+def test_shorter_consumer_timeout_applies_to_a_delivery_in_flight(reloadable):
+    with closing(Wire.opened(reloadable.address())) as wire:
+        channel = wire.channel()
+        queue = channel.declare(exclusive=True).queue
+        channel.publish("", queue, b"held")
+        channel.consume(queue)
+        channel.deliveries(1)
+        reloadable.reload({"consumer_timeout": 100})
+        with pytest.raises(Refused, match="timed out"):
+            channel.next()
+
+
+def test_link_without_a_target_in_conf_d_is_an_error(pytestconfig, tmp_path):
+    (tmp_path / "conf.d").mkdir()
+    (config := tmp_path / "leveret.conf").touch()
+    command = [pytestconfig.getoption("--binary"), "config", "check", "--config", config]
+    for name, is_error in [(".#editor.conf", False), ("tls.conf", True)]:
+        (tmp_path / "conf.d" / name).symlink_to("gone")
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert (result.returncode != 0, name in result.stdout + result.stderr) == (is_error, is_error)
+
+
+def test_sighup_during_the_start_does_not_end_the_node(pytestconfig, tmp_path):
+    # The node waits for this file's content before it listens for signals.
+    os.mkfifo(config := tmp_path / "leveret.conf")
+    with subprocess.Popen([pytestconfig.getoption("--binary"), "server", "--config", config], stderr=subprocess.PIPE, text=True) as node:
+        with config.open("w") as file:
+            node.send_signal(signal.SIGHUP)
+            file.write("no_such_key = 1\n")
+        assert "no_such_key" in node.stderr.read()
 
 
 def test_sighup_reloads_and_logs_the_keys(reloadable):

@@ -24,6 +24,12 @@ pub(super) fn started(node: &Node, accepts_clients: bool) {
         }
     }
     if accepts_clients {
+        if node.config().backup.awaits_restore {
+            tracing::info!(
+                "leveret.await_restore has no effect, because the node or its cluster has data, or \
+                 was founded by a node without that setting"
+            );
+        }
         // RabbitMQ's wording: Testcontainers and other tools wait for it.
         tracing::info!(node = %node.name(), "Server startup complete");
     } else if leveret_node::backup::awaits_restore(node.base()) {

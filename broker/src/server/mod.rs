@@ -21,7 +21,7 @@ pub use leveret_node::STOPPED;
 pub use leveret_transport::{dial, serve_stream};
 pub use lifecycle::{Exit, Frontend, run_node};
 pub(crate) use signal::ENDS_WITH_VARIABLE;
-pub(crate) use signal::end_first_process_on_signals;
+pub(crate) use signal::handle_early_signals;
 pub use signal::{Signals, signals};
 
 use std::process::ExitCode;

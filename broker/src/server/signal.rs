@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leveret_node::Node;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
@@ -25,6 +25,9 @@ const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Set until the node listens for termination signals.
 static IS_UNHANDLED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
 
+/// Set by a SIGHUP that arrives before the node listens for signals.
+static HAS_EARLY_HANGUP: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+
 /// Keeps a SIGHUP that arrives during the start or during a reload.
 static HANGUP: Notify = Notify::const_new();
 
@@ -38,14 +41,17 @@ pub(super) async fn reload_on_hangup(node: &Arc<Node>) {
     }
 }
 
-/// Makes a termination signal end the first process of a container until the node listens for it,
-/// as it ends any other process. Linux discards a signal for which process 1 has no handler.
-pub(crate) fn end_first_process_on_signals() -> Result<(), String> {
+/// Handles the signals that arrive before the node listens for them. A SIGHUP waits for the node.
+/// A termination signal ends the first process of a container, as it ends any other process: Linux
+/// discards a signal for which process 1 has no handler.
+pub(crate) fn handle_early_signals() -> Result<(), String> {
+    let failed = |error| format!("cannot listen for signals: {error}");
+    signal_hook::flag::register(SIGHUP, Arc::clone(&HAS_EARLY_HANGUP)).map_err(failed)?;
     if std::process::id() == 1 {
         for signal in [SIGTERM, SIGINT] {
             let is_unhandled = Arc::clone(&IS_UNHANDLED);
             signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, is_unhandled)
-                .map_err(|error| format!("cannot listen for signals: {error}"))?;
+                .map_err(failed)?;
         }
     }
     Ok(())
@@ -65,6 +71,9 @@ pub(super) fn listen(parent: Option<u32>) -> Result<Signals, String> {
     let mut int = listen(SignalKind::interrupt())?;
     let mut hup = listen(SignalKind::hangup())?;
     IS_UNHANDLED.store(false, Ordering::SeqCst);
+    if HAS_EARLY_HANGUP.swap(false, Ordering::SeqCst) {
+        HANGUP.notify_one();
+    }
     Ok(Box::pin(async move {
         loop {
             tokio::select! {

@@ -133,6 +133,9 @@ def test_new_nodes_admit_no_client_until_the_restore_has_ended(pytestconfig, lau
         nodes[-1].stop()
         start_and_check_closed(nodes[-1:])
         assert "awaits the restore of a backup" in ctl(nodes[0], "doctor", code=None)
+        ctl(nodes[0], "resume_listeners")
+        assert "awaits a restore" in ctl(nodes[0], "check_readiness", code=69)
+        assert "Restore the whole backup" in run(nodes[0], "restore", "--vhost", "/", backup, code=69)
         assert "awaits a restore" in run(nodes[0], "backup", tmp_path / "empty", code=69)
 
         # An alarm keeps the restore from ending until it is killed.

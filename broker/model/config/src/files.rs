@@ -188,13 +188,16 @@ impl Settings {
     }
 }
 
-/// Lists the matching files, up to one more than [`FILES_MAX`]. An inaccessible entry is listed, so
-/// that reading it reports the error.
+/// Lists the matching files, up to one more than [`FILES_MAX`]. An inaccessible entry and a link
+/// without a target are listed, so that reading them reports the error.
 fn list_matching(directory: &Path, pattern: &str) -> std::io::Result<Vec<PathBuf>> {
     let is_wanted = |path: &Path| {
         let name = path.file_name().and_then(|name| name.to_str());
+        // An editor's lock is a hidden link without a target.
+        let is_hidden = name.is_some_and(|name| name.starts_with('.'));
+        let lacks_target = !is_hidden && path.is_symlink() && !path.exists();
         name.is_some_and(|name| matches(pattern.as_bytes(), name.as_bytes()))
-            && (path.is_file() || is_inaccessible(path))
+            && (path.is_file() || is_inaccessible(path) || lacks_target)
     };
     std::fs::read_dir(directory)?
         .map(|entry| entry.map(|entry| entry.path()))

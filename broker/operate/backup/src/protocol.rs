@@ -175,6 +175,9 @@ pub(crate) struct Begin {
     pub(crate) source: Option<SourceQueues>,
     /// The command has checked the backup against [`Done::existing`].
     pub(crate) is_compared: bool,
+    /// The command restores only one virtual host of the backup.
+    #[serde(default)]
+    pub(crate) is_partial: bool,
 }
 
 /// The contents of a restore's virtual hosts before the restore.

@@ -153,6 +153,9 @@ pub fn check_readiness(node: &Node) -> Result {
     if node.serving_state().presence() == Presence::Drained {
         return Err(not_ready(node, "is drained"));
     }
+    if leveret_node::backup::awaits_restore(node.base()) {
+        return Err(not_ready(node, "awaits a restore"));
+    }
     Ok(Output::Message(format!("Node {} serves clients", node.name())).into())
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Admin, AdminError};
 use crate::Presence;
 use crate::membership::drain::StopClearance;
+use crate::metadata::restore_hold::awaits_restore;
 
 /// Timeout for clients to disconnect, leadership to move, or listeners to reopen.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,7 +80,7 @@ impl Admin {
         // node that is still looking for its cluster.
         let starting = || self.base.readiness().not_ready_reason();
         let is_cut_off = || starting().is_none() && self.overview.missing_majority().is_some();
-        self.wait_until(|| state.is_listening() || is_cut_off())
+        self.wait_until(|| state.is_listening() || is_cut_off() || awaits_restore(&self.base))
             .ok_or_else(|| starting().map_or(AdminError::ListenersClosed, AdminError::Starting))
     }
 
@@ -102,7 +103,7 @@ impl Admin {
         let (state, view) = (self.base.serving_state(), &self.overview);
         state.suspend(false);
         let stays_closed = || view.is_under_maintenance() || view.missing_majority().is_some();
-        self.wait_until(|| state.is_listening() || stays_closed())
+        self.wait_until(|| state.is_listening() || stays_closed() || awaits_restore(&self.base))
             .ok_or(AdminError::ListenersClosed)
     }
 

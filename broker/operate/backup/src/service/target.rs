@@ -189,6 +189,12 @@ fn begin(
     request: &Begin,
 ) -> Result<Done, Failure> {
     check_message_size(node, request.body_bytes_max)?;
+    if request.is_partial && awaits_restore(node.base()) {
+        return Err(refused(
+            "this node awaits a restore, and would then admit clients without the other virtual \
+             hosts and their users. Restore the whole backup",
+        ));
+    }
     let mut done = Done::default();
     let topology = node.topology();
     if ours.is_none()

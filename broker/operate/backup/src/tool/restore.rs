@@ -65,6 +65,7 @@ pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), 
         vhosts: vhosts.collect(),
         source: contents.start.source.clone(),
         is_compared: false,
+        is_partial: options.vhost.is_some(),
     };
     let mut begin = |is_compared| {
         let step = RestoreStep::Begin(Begin {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use leveret_config::Config;
 
 use crate::Node;
+use crate::clients::outbox::ConsumerCheck;
 use crate::metadata::restrictions::RuleSet;
 
 /// A checked configuration that is not in effect yet.
@@ -44,6 +45,11 @@ impl Reconfiguration<'_> {
     /// disk, and needs the context of the node's runtime.
     pub fn finish(self) {
         self.node.monitor.follow_config(&self.previous);
+        if self.config.queues.consumer_timeout_ms != self.previous.queues.consumer_timeout_ms {
+            for connection in self.node.base().connections.list() {
+                connection.outbox.request_consumer_check(ConsumerCheck::All);
+            }
+        }
         if self.config.log.exchange.is_on && !self.previous.log.exchange.is_on {
             self.node.event_exchange.declare_log_exchange();
         }
