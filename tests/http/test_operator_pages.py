@@ -93,7 +93,8 @@ def test_configuration_examples_pass_the_check(run, tmp_path):
     def settings(*pages):
         return [block for page in pages for block in code_blocks(DOCS / f"operate/{page}.md", "ini")]
 
-    run("leveret init mq1.example; cp leveret-init/hosts/mq1.example/{ca.pem,server.*} .; cp server.pem node1.pem; cp server.key node1.key; mkdir crl")
+    run("leveret init mq1.example; cp leveret-init/hosts/mq1.example/{ca.pem,server.*} .; mkdir crl")
+    run("for name in node1 shop; do cp server.pem $name.pem; cp server.key $name.key; done")
     (tmp_path / "crl/list.pem").write_text(revocation_list(Authority(tmp_path / "authority", "other")))
     output = check(*settings("tls", "tls-nodes"))
     assert "amqp/ssl on port 5671 of all interfaces" in output and "https on 127.0.0.1:15671" in output

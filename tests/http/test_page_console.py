@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 from harness.cluster import ctl, name_of
 from harness.doctor import connect
+from harness.federation import until
 from harness.management import Three, q
 from harness.page import opened
 from playwright.sync_api import expect
@@ -96,7 +97,8 @@ def test_recent_log_is_filtered_and_bounded(managed, api, name):
     for user in (f"{name}-1", f"{name}-2\n" + "x" * 3000):
         assert api.user(user).get("/whoami").status == 401
     first, second = api.get(f"{log}?search={name.upper()}&level=warning").json
-    assert first["level"] == "warning" and first["message"] in managed.server.log() and first["number"] < second["number"]
+    assert first["level"] == "warning" and first["number"] < second["number"]
+    until(lambda: first["message"] in managed.server.log(), "the log's thread has written the line")
     assert "\n" not in second["message"] and len(second["message"]) <= 2049
     assert api.get(f"{log}?search={name}&limit=1").json == [second]
     assert api.get(f"{log}?search={name}&level=error").json == []
